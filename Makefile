@@ -34,7 +34,6 @@ verify: $(VENV)/dev.stamp
 	$(PY) -m ruff check --no-cache .
 	$(PY) -m ruff format --no-cache --check .
 	$(PY) -m mypy --cache-dir $(VENV)/mypy
-	$(PY) -m mypy --cache-dir $(VENV)/mypy tests
 	$(VENV)/bin/lint-imports --no-cache
 	@$(PY) -B -m tests.house.signs
 

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import hypothesis
 import pytest
 import structlog
 
@@ -16,6 +17,16 @@ ROOT = Path(__file__).resolve().parent.parent
 
 KEPT_VARIABLES = frozenset({"FENCEPOST_CONFORMANCE", "FENCEPOST_HISTORIES", "FENCEPOST_DATA", "FENCEPOST_CRASHSTATES"})
 """Where material lies that a test may read. Every other FENCEPOST_* variable configures the program."""
+
+# Seeded, and no verdict depends on the machine's speed.
+hypothesis.settings.register_profile(
+    "seeded",
+    derandomize=True,
+    database=None,
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)
+hypothesis.settings.load_profile("seeded")
 
 
 class _Complaints(logging.Handler):
