@@ -3,7 +3,7 @@
     python -m benchmarks.storage [--rounds 20] [--seconds 0.2] [--entries 1000000] [--directory DIR] [--json FILE]
 
 **Appending.** Batches of 1, 16 and 256 entries are given to a ``FileLogStore``. Beside it ``os.pwritev``
-and ``os.fdatasync`` write the same bytes, record after record, into a file of the same size that was
+and ``fdatasync`` write the same bytes, record after record, into a file of the same size that was
 written in advance. Both take short turns within a round, so that whatever else the machine does falls on
 both; figures are medians over the rounds, ratios are medians of the ratios within a round. On a busy
 machine the processor time of a batch, of all threads, says more than its rate.
@@ -44,6 +44,7 @@ from benchmarks.opening import entries, open_directory
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
+from fencepost.raft.fsync import fdatasync, fsync
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.records import encode_record
 
@@ -156,7 +157,7 @@ class Store:
 
 
 class Raw:
-    """The same bytes by ``os.pwritev`` and ``os.fdatasync`` into a file that was written in advance."""
+    """The same bytes by ``os.pwritev`` and ``fdatasync`` into a file that was written in advance."""
 
     def __init__(self, path: Path, batch: int) -> None:
         write = Persist(1_000_000, None, 0, entries(1_000_000, batch, PAYLOAD), 0, None, 0)
@@ -167,14 +168,14 @@ class Raw:
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o640)
         for offset in range(0, RAW_FILE_BYTES, 1 << 20):
             os.pwrite(self._descriptor, bytes(1 << 20), offset)
-        os.fsync(self._descriptor)
+        fsync(self._descriptor)
         self._offset = 0
 
     def _write(self) -> None:
         if self._offset + self._size > RAW_FILE_BYTES:
             self._offset = 0
         os.pwritev(self._descriptor, self._pieces, self._offset)
-        os.fdatasync(self._descriptor)
+        fdatasync(self._descriptor)
         self._offset += self._size
 
     def one_at_a_time(self, seconds: float) -> Turn:

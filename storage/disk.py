@@ -18,6 +18,8 @@ from errno import EIO
 from pathlib import Path
 from typing import Protocol
 
+from ..raft.fsync import fdatasync, fsync
+
 Buffer = bytes | memoryview
 
 
@@ -116,10 +118,10 @@ class RealFile:
         return os.pwritev(self._descriptor, buffers, offset)
 
     def sync_data(self) -> None:
-        os.fdatasync(self._descriptor)
+        fdatasync(self._descriptor)
 
     def sync(self) -> None:
-        os.fsync(self._descriptor)
+        fsync(self._descriptor)
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
@@ -158,7 +160,7 @@ class RealDisk:
     def sync_directory(self, path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(descriptor)
+            fsync(descriptor)
         finally:
             os.close(descriptor)
 

@@ -1,0 +1,30 @@
+"""Flushing a file to stable storage. On macOS `fsync` stops at the drive's cache, and `fdatasync` does not exist."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+
+_UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
+
+
+def fsync(descriptor: int) -> None:
+    """Make the data and metadata of a file or directory durable."""
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # Only a file system without the call falls back: after an I/O error a second sync could succeed falsely.
+            if error.errno not in _UNSUPPORTED:
+                raise
+    os.fsync(descriptor)
+
+
+def fdatasync(descriptor: int) -> None:
+    """Make the data of a file durable, and its size if it grew."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(descriptor)
+    else:
+        fsync(descriptor)
