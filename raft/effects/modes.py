@@ -16,6 +16,7 @@ from ..core.errors import CommandInvalid, FencepostError, ModeRefused, ModeUnsup
 from ..core.token import FencingToken
 from ..ports import Resource
 from .authority import Authority
+from .release import release
 from .runtime import EffectsRuntime
 
 
@@ -155,7 +156,7 @@ def seen_json(resource: Resource) -> dict[str, Any] | None:
 
 
 class ModeCalls:
-    """``resource.mode``: shows the mode of a resource, and with ``mode`` takes it one step further."""
+    """The calls that read or change a resource's fence: ``resource.mode`` and ``resource.release``."""
 
     def __init__(
         self,
@@ -170,13 +171,21 @@ class ModeCalls:
         self._time_ns = time_ns
 
     def methods(self) -> dict[str, Callable[[dict[str, Any], Callable[[Any, FencepostError | None], None]], None]]:
-        return {"resource.mode": self.mode}
+        return {"resource.mode": self.mode, "resource.release": self.release}
+
+    def _resource(self, parameters: dict[str, Any]) -> Resource:
+        name = str(parameters.get("resource", ""))
+        if name not in self._resources:
+            raise NotFound(f"this node has no resource {name!r}", next_step="fencepost resource fences")
+        return self._resources[name]
+
+    def release(self, parameters: dict[str, Any], reply: Callable[[Any, Any], None]) -> None:
+        owner = str(parameters.get("owner") or "")
+        self._runtime.run(partial(release, self._resource(parameters), self._authority(), owner), reply)
 
     def mode(self, parameters: dict[str, Any], reply: Callable[[Any, Any], None]) -> None:
-        name = str(parameters.get("resource", ""))
-        resource = self._resources.get(name)
-        if resource is None:
-            raise NotFound(f"this node has no resource {name!r}", next_step="fencepost resource fences")
+        resource = self._resource(parameters)
+        name = resource.name
         found = modal(resource)
         if found is None:
             known = WHY_NOT.get(resource.kind, _Reason("its kind does not say", "see docs/concepts.md"))

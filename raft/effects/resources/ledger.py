@@ -89,7 +89,8 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
         # Never a comparison: terms of two clusters have nothing to do with each other.
         raise WrongCluster(
             f"resource {resource!r} belongs to cluster {stored.cluster!r}, and this node to {cluster!r}",
-            next_step="give this cluster a ledger or a resource name of its own",
+            next_step="give this cluster a ledger or a resource name of its own; "
+            f"if the other cluster is deleted: fencepost resource release {resource}",
         )
     if token > stored.token:
         return True
