@@ -7,13 +7,14 @@ goes over the wire to followers and into the log on disk.
 from __future__ import annotations
 
 import hashlib
-import json
 from typing import Any, NamedTuple
 
 import msgspec
 
 from ..core.errors import CommandInvalid, UnknownEntry
 from ..core.token import FencingToken
+from ..values import encode as encode_value
+from ..values import json_or_text as json_or_text
 
 FORMAT_VERSION = 1
 
@@ -284,9 +285,7 @@ def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
         raise CommandInvalid(f"{what} of {len(value.encode())} bytes; the limit is {limit} bytes")
 
 
-def canonical_json(value: Any) -> bytes:
-    """JSON with sorted keys and no spaces, so that equal requests are equal bytes (S34)."""
-    return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
+canonical_json = encode_value
 
 
 def digest(command: Command) -> bytes:
@@ -298,13 +297,3 @@ def digest(command: Command) -> bytes:
     _, resource, effect, lane, payload, _, _ = command
     head = f"{len(resource)}:{len(effect)}:{len(lane)}:{resource}{effect}{lane}"
     return hashlib.blake2b(head.encode() + payload, digest_size=16).digest()
-
-
-def json_or_text(result: bytes) -> Any:
-    """What an effect gave back, as JSON where it is JSON, else as text; None where there is nothing."""
-    if not result:
-        return None
-    try:
-        return json.loads(result)
-    except ValueError:
-        return result.decode("utf-8", "backslashreplace")

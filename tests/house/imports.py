@@ -46,13 +46,15 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 
 # Directions inside the package. A module may always import from its own room.
 ROOMS = (
-    *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
+    *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures", "raft.values", "raft.fsync"),
     *("storage", "transport", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.core": frozenset(),
     "raft.ports": frozenset({"raft.core"}),
     "raft.measures": frozenset(),
+    "raft.values": frozenset(),
+    "raft.fsync": frozenset(),
     "raft.outbox": frozenset({"raft.core"}),
     "raft.node": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
     "raft.effects": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
@@ -99,6 +101,8 @@ def complaint(found: Import) -> str | None:
         return f"the core is pure and may use {', '.join(sorted(CORE_MAY_USE))}; not {found.imported}"
     if room == "raft.outbox" and library not in OUTBOX_MAY_USE:
         return f"the outbox is pure and may not use {found.imported}"
+    if room == "raft.values" and library not in OUTBOX_MAY_USE | {"decimal", "shlex"}:
+        return f"the value model is pure and may not use {found.imported}"
     if library in ONLY_IN and ONLY_IN[library] != room:
         return f"{library} belongs to {ONLY_IN[library]}"
     return None
@@ -110,7 +114,9 @@ def _complaint_inside(found: Import, room: str) -> str | None:
     target = room_of(found.imported)
     if target is None:
         return f"{found.imported} is the front door or no room of the house"
-    if target == room:
+    if target == room or (target == "raft.values" and room != "raft.core"):
+        return None
+    if target == "raft.fsync" and room not in ("raft.core", "raft.outbox", "raft.values"):
         return None
     reached = COMMANDS_OF_THE_PROOF.get(found.importer)
     if reached is not None and found.imported.startswith(f"{reached}."):

@@ -1,0 +1,296 @@
+"""The one model of payloads and results: a value is kept exactly, or :class:`InvalidValue` names it.
+
+A value is ``None``, a ``bool``, ``int``, ``float``, :class:`ExactNumber` or ``str``, or a list or dict of values.
+A float stands for the decimal number that ``repr`` prints. This module is pure, and any module may import it.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import shlex
+from collections import Counter
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+
+DEPTH_MAX = 512
+"""Levels of nesting. A recursive function over a value may use one stack frame per level."""
+DIGITS_MAX = 4300
+"""Digits of an integer (Python's own limit), and zeros after a decimal point."""
+
+Path = tuple[str | int, ...]
+
+_INTEGER_LIMIT = 10**DIGITS_MAX
+_TOO_DEEP = f"the value is nested too deeply (the limit is {DEPTH_MAX} levels)"
+
+
+class InvalidValue(ValueError):
+    """A value that cannot be kept exactly. The message names it and its path, such as ``$.items[2].price``."""
+
+    def __init__(self, problem: str, path: Path = ()) -> None:
+        steps = "".join(f".{step}" if str(step).isidentifier() else f"[{step!r}]" for step in path)
+        super().__init__(f"{problem} at ${_cut(steps, 200)}" if path else problem)
+        self.path = path
+
+
+class NotJson(InvalidValue):
+    """The input is not JSON at all. Callers that also accept text or bytes catch this one."""
+
+
+class ExactNumber(Decimal):
+    """A JSON number that a float would change. It is encoded as a number; any other ``Decimal`` as a string."""
+
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        """The canonical spelling: equal numbers give equal text."""
+        digits, e, exponent = format(self, "f" if -40 < self.adjusted() < 80 else "e").partition("e")
+        whole, _, fraction = digits.partition(".")
+        return f"{whole}.{fraction.rstrip('0') or '0'}{e}{exponent}"
+
+
+def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
+    """Parse JSON exactly. Raises :class:`NotJson` or :class:`InvalidValue`.
+
+    A duplicate key is an error with ``unique_keys``; otherwise the last one counts.
+    """
+    if not unique_keys:
+        try:
+            value = _FAST_DECODER.decode(data)
+        except (ValueError, msgspec.DecodeError, RecursionError):
+            pass  # The parser below says what is wrong, and where.
+        else:
+            if _may_be_too_deep(data):
+                _check(value)
+            return value
+    try:
+        text = data if isinstance(data, str) else data.decode()
+        value = (_UNIQUE_DECODER if unique_keys else _DECODER).decode(text)
+    except UnicodeDecodeError as error:
+        raise NotJson(f"not JSON: byte {error.start + 1} is not UTF-8") from None
+    except json.JSONDecodeError as error:
+        line = f"line {error.lineno}, " if "\n" in text.strip() else ""
+        raise NotJson(f"not JSON: {error.msg.removesuffix(' at')} at {line}column {error.colno}") from None
+    except RecursionError:
+        raise InvalidValue(_TOO_DEEP) from None
+    _check(value)
+    return value
+
+
+def json_or_text(data: bytes) -> Any:
+    """Stored bytes for display: their value if they have one, else their text; None if empty. Never raises."""
+    try:
+        return parse(data) if data else None
+    except InvalidValue:
+        return data.decode("utf-8", "backslashreplace")
+
+
+def encode(value: Any) -> bytes:
+    """Canonical JSON (sorted keys, no spaces) of anything that :func:`plain` accepts. Raises :class:`InvalidValue`."""
+    try:
+        data = _FAST_ENCODER.encode(value).encode()
+    except (TypeError, ValueError, RecursionError):
+        return dumps(plain(value), sort_keys=True, separators=(",", ":")).encode()
+    if _may_be_too_deep(data):
+        _check(value)
+    return data
+
+
+def dumps(value: Any, **layout: Any) -> str:
+    """``json.dumps`` that keeps non-ASCII text and writes an :class:`ExactNumber` in full. Keys keep their order."""
+    # json cannot write a raw number, so each is written as a marker string and replaced afterwards.
+    numbers: list[str] = []
+    marker = "\ud800"
+
+    def default(other: Any) -> Any:
+        if not isinstance(other, ExactNumber):
+            return plain(other)
+        numbers.append(str(other))
+        return marker
+
+    while True:
+        parts = json.dumps(value, ensure_ascii=False, default=default, **layout).split(f'"{marker}"')
+        if len(parts) == len(numbers) + 1:
+            return "".join(part + number for part, number in zip(parts, [*numbers, ""], strict=True))
+        marker *= 2  # The value itself contains the marker.
+        numbers.clear()
+
+
+def plain(source: Any) -> Any:
+    """Convert a Python object to a value. Raises :class:`InvalidValue`.
+
+    Dataclasses and structs become dicts, sets sorted lists, enums their values, and bytes base64. ``Decimal``,
+    ``UUID``, dates, times and all keys become strings.
+    """
+    value, sets = plain_unsorted(source)
+    for members in sets:
+        members.sort(key=lambda each: (0, each) if isinstance(each, int | float) else (1, encode(each)))
+    return value
+
+
+def plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
+    """:func:`plain` with sets in iteration order, and the lists in it that came from sets, innermost first."""
+    try:
+        value = msgspec.to_builtins(source, str_keys=True, builtin_types=(ExactNumber, _Refused), enc_hook=_other)
+    except RecursionError:
+        raise InvalidValue(_TOO_DEEP) from None
+    except (TypeError, ValueError) as error:
+        raise InvalidValue(str(error)) from None
+    _check(value)
+    return value, list(_sets(source, value, ()))
+
+
+def as_decimal(number: float | Decimal) -> Decimal:
+    """The exact decimal that a parsed number stands for: ``0.1`` is ``Decimal("0.1")``."""
+    return Decimal(repr(number) if isinstance(number, float) else number)
+
+
+def shown(value: Any) -> str:
+    """A value as short JSON, for an error message."""
+    return _cut(dumps(value, separators=(",", ":")))
+
+
+def suggested(command: str, name: str, options: str = "") -> str:
+    """A command line to suggest about an id or name, quoted for a shell. One with a leading dash goes after ``--``."""
+    words = (options, "--", shlex.quote(name)) if name.startswith("-") else (shlex.quote(name), options)
+    return " ".join(filter(None, ("fencepost", command, *words)))
+
+
+def text_encoding(head: bytes) -> str:
+    """The codec for a text file that starts with these four bytes. It drops a byte order mark."""
+    # JSON's rule (a mark, or the zero bytes of a first ASCII character) fits TOML, SQL and CSV as well.
+    return json.detect_encoding(head)
+
+
+def decode_text(data: bytes) -> str:
+    """Decode a UTF-8, UTF-16 or UTF-32 file. CRLF and CR become LF. Raises :class:`InvalidValue`."""
+    try:
+        text = data.decode(text_encoding(data))
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise InvalidValue(f"line {line} is not {error.encoding.upper()} text; save the file as UTF-8") from None
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+class _Refused:
+    """Takes the place of an invalid value until :func:`_check` reports it with its path."""
+
+    def __init__(self, problem: str) -> None:
+        self.problem = problem
+
+
+def _check(value: Any, path: Path = ()) -> None:
+    if isinstance(value, dict | list | tuple):
+        if len(path) >= DEPTH_MAX:
+            raise InvalidValue(_TOO_DEEP)
+        for key, each in value.items() if isinstance(value, dict) else enumerate(value):
+            if type(key) is str and not key.isascii():
+                _check(key, path)
+            if type(each) is not str or not each.isascii():
+                _check(each, (*path, key))
+    elif isinstance(value, int):
+        if abs(value) >= _INTEGER_LIMIT:
+            raise InvalidValue(f"an integer has more than {DIGITS_MAX} digits", path)
+    elif isinstance(value, str):
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise InvalidValue(f"{_cut(value)!r} has a lone surrogate, which is not valid text", path) from None
+    elif isinstance(value, float | Decimal) and not math.isfinite(value):
+        raise InvalidValue(f"{json.dumps(float(value))} is not a JSON number", path)
+    elif isinstance(value, _Refused):
+        raise InvalidValue(value.problem, path)
+
+
+def _sets(source: Any, value: Any, path: Path) -> Iterator[list[Any]]:
+    """Walk an object and its conversion side by side."""
+    if not isinstance(value, dict | list | tuple):
+        return
+    keys = list(value) if isinstance(value, dict) else range(len(value))
+    if isinstance(source, dict | list | tuple | set | frozenset):
+        if len(source) != len(value):
+            raise InvalidValue("two keys become the same string", path)
+        # dict.values: msgspec ignores the order that a subclass keeps.
+        children = list(dict.values(source) if isinstance(source, dict) else source)
+    elif isinstance(source, msgspec.Struct):
+        fields = {field: getattr(source, name) for field, name in _field_names(source, isinstance(value, dict))}
+        children = [fields.get(key) for key in keys]
+    else:
+        children = [getattr(source, str(key), None) for key in keys]
+    for key, child in zip(keys, children, strict=True):
+        if isinstance(value[key], dict | list | tuple):
+            yield from _sets(child, value[key], (*path, key))
+    if isinstance(source, set | frozenset) and isinstance(value, list):
+        yield value
+
+
+def _field_names(struct: Any, by_name: bool) -> Iterator[tuple[str | int, str]]:
+    """For each field of a struct: its key or position when converted, and its attribute."""
+    if by_name:
+        return zip(struct.__struct_encode_fields__, struct.__struct_fields__, strict=True)
+    return enumerate(struct.__struct_fields__, struct.__struct_config__.tag is not None)
+
+
+def _other(source: Any) -> Any:
+    for base in (str, int, float, Decimal):
+        if isinstance(source, base):
+            return base(source)
+    return _Refused(f"type {type(source).__name__} is unsupported in JSON")
+
+
+def _number(text: str) -> float | ExactNumber:
+    number = float(text)
+    # A float keeps any 15 significant digits.
+    if (len(text) <= 16 and 1e-300 < abs(number) < 1e300) or repr(number) == text:
+        return number
+    try:
+        exact = ExactNumber(text)
+    except ArithmeticError:
+        exact = ExactNumber("NaN")
+    if exact == as_decimal(number):
+        return number
+    if math.isinf(number) or exact.is_nan() or exact.adjusted() < -DIGITS_MAX:
+        raise InvalidValue(f"the number {_cut(text)} is out of range")
+    return exact
+
+
+def _number_or_refused(text: str) -> Any:
+    try:
+        return _number(text)
+    except InvalidValue as error:
+        return _Refused(str(error))
+
+
+def _integer(text: str) -> Any:
+    try:
+        return int(text)
+    except ValueError:
+        return _Refused(f"the integer {_cut(text)} has more than {DIGITS_MAX} digits")
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> Any:
+    found = dict(pairs)
+    if len(found) == len(pairs):
+        return found
+    [(key, _)] = Counter(key for key, _ in pairs).most_common(1)
+    return _Refused(f"key {_cut(key)!r} appears twice in one object")
+
+
+def _may_be_too_deep(data: bytes | str) -> bool:
+    if len(data) <= 2 * DEPTH_MAX:
+        return False
+    opened = data.count("[") + data.count("{") if isinstance(data, str) else data.count(b"[") + data.count(b"{")
+    return opened > DEPTH_MAX
+
+
+def _cut(text: str, limit: int = 80) -> str:
+    return text if len(text) <= limit else text[:limit] + "…"
+
+
+_FAST_DECODER = msgspec.json.Decoder(float_hook=_number)
+_DECODER = json.JSONDecoder(parse_float=_number_or_refused, parse_int=_integer)
+_UNIQUE_DECODER = json.JSONDecoder(parse_float=_number_or_refused, parse_int=_integer, object_pairs_hook=_unique)
+_FAST_ENCODER = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
