@@ -1,36 +1,88 @@
-"""Logging of a running node: stderr, pretty on a terminal, JSON lines otherwise."""
+"""Logging of the command line's own processes: to stderr, pretty on a terminal, JSON lines otherwise."""
 
 from __future__ import annotations
 
+import atexit
+import io
 import logging
 import sys
-from collections.abc import MutableMapping
 from typing import Any
 
 import structlog
+from structlog.typing import EventDict, Processor
 
-_LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
+from ..raft.logs import LEVELS, get_logger, redirect
+from .stderr import BackgroundWriter
+
+EXIT_WAIT_S = 0.8
+"""How long an exiting process waits for the reader of its log."""
+
+_writer: BackgroundWriter | None = None
 
 
-def _without_empty(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """For people: `leader=` with nothing behind it says nothing. Programs get every field."""
+def configure_logging(level: str, *, colored: bool, server: bool = False) -> None:
+    """Set up logging for this process. ``level`` is debug, info, warning or error.
+
+    In a ``server``, nothing that writes to ``sys.stderr`` waits for the reader from here on: that includes
+    ``logging``, warnings and the final error message.
+    """
+    global _writer
+    processors = _processors(colored)
+
+    def render(level: str, fields: Any) -> str:
+        for processor in processors:
+            fields = processor(None, level, fields)
+        return f"{fields}\n"
+
+    def write(level: str, fields: EventDict) -> None:
+        sys.stderr.write(render(level, fields))
+
+    if server and sys.stderr is sys.__stderr__:
+        _writer = BackgroundWriter(2, lambda count: render("warning", {"event": "log lines dropped", "lines": count}))
+        sys.stderr = io.TextIOWrapper(_writer, "utf-8", "backslashreplace", line_buffering=True)
+        atexit.register(_writer.drain, EXIT_WAIT_S)
+        # Not a root handler, which would disable logging.basicConfig() in a user's module.
+        logging.lastResort = _Libraries(logging.WARNING)
+    redirect(write, level)
+    # For users' handlers that get a logger from structlog.
+    structlog.configure(
+        processors=processors,
+        wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
+        logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),
+    )
+
+
+def dropped_lines() -> int:
+    """How many lines the reader of this process's log has missed."""
+    return 0 if _writer is None else _writer.dropped_lines
+
+
+def _processors(colored: bool) -> list[Processor]:
+    common: list[Processor] = [
+        structlog.contextvars.merge_contextvars,
+        structlog.processors.add_log_level,
+        structlog.processors.TimeStamper(fmt="iso", utc=True),
+        structlog.processors.StackInfoRenderer(),
+        structlog.processors.format_exc_info,
+    ]
+    if not sys.stderr.isatty():
+        return [*common, structlog.processors.JSONRenderer()]
+    # The default formatter prints local variables.
+    console = structlog.dev.ConsoleRenderer(colors=colored, exception_formatter=structlog.dev.plain_traceback)
+    return [*common, _without_empty, console]
+
+
+def _without_empty(_logger: Any, _method: str, event: EventDict) -> EventDict:
     return {key: value for key, value in event.items() if value != ""}
 
 
-def configure_logging(level: str, *, colored: bool) -> None:
-    """Set structlog up for this process. ``level`` is debug, info, warning or error."""
-    terminal = sys.stderr.isatty()
-    final: Any = structlog.dev.ConsoleRenderer(colors=colored) if terminal else structlog.processors.JSONRenderer()
-    structlog.configure(
-        processors=[
-            structlog.contextvars.merge_contextvars,
-            structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="iso", utc=True),
-            structlog.processors.StackInfoRenderer(),
-            *([_without_empty] if terminal else [structlog.processors.format_exc_info]),
-            final,
-        ],
-        wrapper_class=structlog.make_filtering_bound_logger(_LEVELS[level]),
-        logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),
-        cache_logger_on_first_use=True,
-    )
+class _Libraries(logging.Handler):
+    """Writes the records of asyncio and other libraries in the format of our own events."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        log = get_logger(record.name)
+        write = log.error if record.levelno >= logging.ERROR else log.warning
+        try:
+            write(record.getMessage(), logger=record.name, exc_info=record.exc_info)
+        except Exception:  # The arguments do not fit the message.
+            self.handleError(record)

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Protocol
 
-import structlog
-
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import Entry, Snapshot
 from ..raft.core.events import RoleChange
 from ..raft.core.step import Raft
+from ..raft.logs import get_logger
 from ..raft.node.observers import Onlooker
 
-_LOG = structlog.get_logger("fencepost")
+_LOG = get_logger("fencepost")
 
 
 class PeersSetter(Protocol):

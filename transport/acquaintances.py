@@ -13,13 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-import structlog
-
 from ..raft.core.errors import DirectoryCopied, HandshakeRefused, StorageError
+from ..raft.logs import get_logger
 from .codec import Hello, Welcome
 from .handshake import LocalNode, check_peer_hello, check_welcome
 
-_log = structlog.get_logger("fencepost.transport")
+_log = get_logger("fencepost.transport")
 
 
 class Acquaintances:

@@ -11,12 +11,11 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from urllib.parse import unquote
 
-import structlog
-
 from ..raft.core.errors import ConfigurationError
+from ..raft.logs import get_logger
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .http_problem import HttpAnswer, problem
 from .server import accept_no_more
@@ -46,7 +45,7 @@ _PHRASES = {
     505: "HTTP Version Not Supported",
 }  # fmt: skip
 
-_LOG = structlog.get_logger("fencepost.http")
+_LOG = get_logger("fencepost.http")
 
 
 class HttpRequest(NamedTuple):
@@ -140,8 +139,8 @@ class _Connection(asyncio.Protocol):
     # -- from the socket ------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        # Not checked by isinstance: uvloop's transports do not derive from asyncio's classes.
+        self._transport = cast(asyncio.Transport, transport)
         self._server.entered(self)
         self._arm(REQUEST_TIMEOUT_S)
 

@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, NamedTuple, Protocol
 
-import structlog
-
 from ..raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
+from ..raft.logs import get_logger
 from ..raft.ports import Clock, PeerHandler, Randomness
 from .address import Resolver, describe_failure, parse_address
 from .backoff import Backoff
@@ -22,7 +21,7 @@ from .outgoing import OutgoingLanes, Wire
 _WELCOME = int(FrameType.WELCOME)
 _REFUSE = int(FrameType.REFUSE)
 
-_log: structlog.stdlib.BoundLogger = structlog.get_logger("fencepost.transport")
+_log = get_logger("fencepost.transport")
 
 
 class PeerLimits(NamedTuple):

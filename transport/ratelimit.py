@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import structlog
+from ..raft.logs import get_logger
 
 
 class RateLimitedLog:
@@ -17,7 +17,7 @@ class RateLimitedLog:
     def __init__(self, now_s: Callable[[], float], *, interval_s: float = 10.0, log: Any = None) -> None:
         self._now_s = now_s
         self._interval_s = interval_s
-        self._log = log if log is not None else structlog.get_logger("fencepost.transport")
+        self._log = log if log is not None else get_logger("fencepost.transport")
         self._last_s: dict[str, float] = {}
         self._kept_back: dict[str, int] = {}
 

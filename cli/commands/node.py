@@ -50,7 +50,7 @@ def start(ctx: click.Context, path: Path, overrides: tuple[str, ...]) -> None:
     render = current_session().render
     configuration = load(path, overrides=overrides)
     level = "debug" if current_session().settings.verbose else configuration.node.log_level
-    configure_logging(level, colored=render.colored(sys.stderr))
+    configure_logging(level, colored=render.colored(sys.stderr), server=True)
     # An effect that hangs in a thread, or a disk that does, must not hold the loop's own clean-up (S45).
     ends: list[threading.Timer] = []
 

@@ -11,9 +11,8 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Protocol
 
-import structlog
-
 from ..core.entry import Entry
+from ..logs import get_logger
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from .observers import Onlooker
 
@@ -29,7 +28,7 @@ LINES_AT_ONCE = 1000
 TELL_NS = 10_000_000_000
 """How often it is said how many were left out."""
 
-_LOG = structlog.get_logger("fencepost.commands")
+_LOG = get_logger("fencepost.commands")
 
 
 class Lines(StrEnum):

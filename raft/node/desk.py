@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-import structlog
-
 from ..core.errors import CommandInvalid, FencepostError, NotFound
+from ..logs import get_logger
 from ..ports import Connection
 from .calls import Query, SlowQuery
 from .reads import Consistency, LocalReads, consistency_of
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 CONFIRMED = frozenset({"command.get", "command.list", "member.list"})
 """Methods that are linearizable unless a client asks for something else. The others tell what this node

@@ -1,0 +1,61 @@
+"""The source of every logger in the package.
+
+Events go to the standard library's ``logging``, so the host program decides what is shown and where. structlog
+provides the interface only: its global configuration belongs to the host, and by default prints to stdout with
+local variables. A process that is ours (a node, the proxy, a simulation) takes the events with :func:`redirect`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import structlog
+from structlog.typing import EventDict, FilteringBoundLogger
+
+Sink = Callable[[str, EventDict], None]
+"""Takes the name of the level and the fields of an event."""
+
+LEVELS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
+
+_route: tuple[Sink | None, str] = (None, "debug")
+
+
+def get_logger(name: str) -> FilteringBoundLogger:
+    """A structlog logger that writes to the ``logging`` logger ``name``. Logging through it never raises."""
+    wrapper: Any = structlog.make_filtering_bound_logger(logging.DEBUG)
+    logger: FilteringBoundLogger = wrapper(logging.getLogger(name), [_emit], {})
+    return logger
+
+
+def redirect(sink: Sink | None, level: str = "debug") -> tuple[Sink | None, str]:
+    """Send events of ``level`` and above to ``sink`` (None: to ``logging``). Returns the previous arguments."""
+    global _route
+    previous, _route = _route, (sink, level)
+    return previous
+
+
+def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
+    sink, lowest = _route
+    if LEVELS[level] >= LEVELS[lowest]:
+        # Tests, those of users' handlers included, read events with structlog.testing.capture_logs.
+        for processor in structlog.get_config()["processors"]:
+            if type(processor) is structlog.testing.LogCapture:
+                processor(logger, level, fields)
+        try:
+            if sink is not None:
+                sink(level, fields)
+            elif logger.isEnabledFor(LEVELS[level]):
+                _to_logging(logger, level, fields)
+        except Exception:  # A broken handler or an unprintable field must not fail the code that logs.
+            pass
+    raise structlog.DropEvent
+
+
+def _to_logging(logger: logging.Logger, level: str, fields: EventDict) -> None:
+    # The traceback is passed as a string: given exc_info, rich and error trackers read the frames' locals.
+    fields = structlog.processors.format_exc_info(logger, level, fields)
+    pairs = (f" {key}={value!r}" for key, value in fields.items() if key not in ("event", "exception"))
+    trace = f"\n{fields['exception']}" if "exception" in fields else ""
+    logger.log(LEVELS[level], f"{fields.get('event')}{''.join(pairs)}{trace}", extra={"fencepost": fields})
