@@ -6,16 +6,16 @@ import argparse
 import sys
 import time
 
-from .runner import HOURS_MIN, SEEDS_MIN, TRIALS, Prover, main_of
+from .runner import SEEDS_MIN, TRIALS, Prover, main_of
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.proof", description=__doc__)
     actions = parser.add_subparsers(dest="action", required=True)
-    prove = actions.add_parser("prove", help="a fixed set of seeds, and every mutant, within a time")
-    prove.add_argument("--minutes", type=float, default=12.0, help="what is not done by then is missing (0: no bound)")
+    prove = actions.add_parser("prove", help="a fixed set of seeds, and every mutant")
+    prove.add_argument("--minutes", type=float, help="ignored: the verdict depends on counts, not on time")
     prove.add_argument("--seeds", type=int, default=SEEDS_MIN)
-    prove.add_argument("--hours", type=float, default=HOURS_MIN, help="virtual hours that the seeds have to live")
+    prove.add_argument("--hours", type=float, help="virtual hours the seeds must cover; default: 0.1 a seed")
     prove.add_argument("--trials", type=int, default=TRIALS, help="hunts for each mutant; 0: none")
     soak = actions.add_parser("soak", help="new seeds until the time is over or it is interrupted")
     soak.add_argument("--minutes", type=float, default=60.0, help="0: until it is interrupted")
@@ -29,13 +29,11 @@ def _parser() -> argparse.ArgumentParser:
 def main() -> int:
     asked = _parser().parse_args()
     first = asked.first or (1 if asked.action == "prove" else int(time.time()) * 1000)
-    prover = Prover(
-        minutes=asked.minutes, processes=asked.workers, first_seed=first, out=lambda line: print(line, flush=True)
-    )
+    prover = Prover(processes=asked.workers, first_seed=first, out=lambda line: print(line, flush=True))
     proved = (
         prover.prove(seeds=asked.seeds, trials=asked.trials, hours_min=asked.hours)
         if asked.action == "prove"
-        else prover.soak()
+        else prover.soak(asked.minutes)
     )
     return main_of(prover, proved, asked.out)
 

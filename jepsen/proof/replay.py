@@ -5,37 +5,40 @@ from __future__ import annotations
 import gc
 from contextlib import nullcontext
 
-from .bounded import Overdue, bounded
+from ..sim.agenda import Endless
 from .life import Life, Result
 from .mutants import MUTANTS
 from .plan import Plan, command
 from .schedule import plan_of
 from .shrink import Failure, Shrinker, Shrunk
+from .watchdog import watchdog
 
-RUN_BOUND_S = 60.0
-"""A run that takes longer than this, real time, counts as failed: it does not end."""
+EVENTS_MAX = 2_000_000
+"""A run with more events fails as endless. A usual one has about 20,000."""
 
 
-def run_plan(plan: Plan, *, mutant: str = "", bound_s: float = RUN_BOUND_S) -> tuple[Result, Life]:
+def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> tuple[Result, Life]:
     """Run a plan, with a mutant planted if one is named. The life is there to be looked at."""
     # A world is one large cycle. To look for others while it lives costs time, and not to throw it away at once memory.
     gc.collect()
     gc.disable()
     try:
-        return _run(plan, mutant, bound_s)
+        return _run(plan, mutant, events_max)
     finally:
         gc.enable()
 
 
-def _run(plan: Plan, mutant: str, bound_s: float) -> tuple[Result, Life]:
+def _run(plan: Plan, mutant: str, events_max: int) -> tuple[Result, Life]:
     with MUTANTS[mutant].plant() if mutant else nullcontext():
         life = Life(plan)
+        agenda = life.world.agenda
+        agenda.events_max = events_max
         try:
-            with bounded(bound_s):
+            with watchdog(lambda: agenda.last_order):
                 return life.run(), life
-        except Overdue as overdue:
-            failure = Failure("it does not end", life.world.now_ns, f"seed {plan.seed}: {overdue}")
-            return life.result(failure, bound_s), life
+        except Endless as endless:
+            failure = Failure("it does not end", life.world.now_ns, f"seed {plan.seed}: {endless}")
+            return life.result(failure, 0.0), life
 
 
 def shrink(plan: Plan, failure: Failure, *, mutant: str = "", tries_max: int = 200) -> Shrunk:

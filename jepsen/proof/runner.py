@@ -1,4 +1,4 @@
-"""The proof as a whole: seeds and hunts for mutants, on several processes, within a time."""
+"""The proof as a whole: seeds and hunts for mutants, on several processes. The verdict depends on counts alone."""
 
 from __future__ import annotations
 
@@ -19,13 +19,14 @@ from .report import Report
 from .schedule import SHORT, USUAL, Scale, plan_of
 
 SEEDS_MIN = 1000
-HOURS_MIN = 100.0
+HOURS_PER_SEED = 0.1
+"""Virtual hours that the seeds must cover on average."""
 TRIALS = 3
 """Hunts for each mutant, each from another first seed."""
 TRIAL_SEEDS_MAX = 200
 TRIAL_SEEDS_APART = 10_000
-MUTANT_BOUND_S = 10.0
-"""Real time for one run with a mutant: one that makes the world busy without end is caught."""
+MUTANT_EVENTS_MAX = 200_000
+"""Events in one run with a mutant: one that makes the world busy without end is caught."""
 SHRINK_TRIES = 60
 
 
@@ -37,7 +38,7 @@ class Task(NamedTuple):
     mutant: str = ""
     trial: int = 0
     deadline: float = 0.0
-    """On the clock of the machine: not begun after it. 0: none."""
+    """On the clock of the machine: a seed of a soak is not begun after it. 0: none."""
 
 
 class Done(NamedTuple):
@@ -57,18 +58,16 @@ def work(task: Task) -> Done:
     return Done(task, result, None)
 
 
-def hunt(task: Task) -> Trial | None:
-    """Look for a mutant in one seed after the other. None if the time ran out first."""
+def hunt(task: Task) -> Trial:
+    """Look for a mutant in one seed after the other."""
     mutant = MUTANTS[task.mutant]
     if mutant.sees is not None:
         return Trial(task.mutant, task.trial, 1, _seen(mutant, mutant.sees))
     for count in range(1, TRIAL_SEEDS_MAX + 1):
-        if task.deadline and time.time() > task.deadline:
-            return None
         plan = plan_of(task.seed + count - 1, task.scale)
-        result, _ = run_plan(plan, mutant=task.mutant, bound_s=MUTANT_BOUND_S)
+        result, _ = run_plan(plan, mutant=task.mutant, events_max=MUTANT_EVENTS_MAX)
         # A seed that fails without the mutant has not caught it.
-        if result.failure is not None and run_plan(plan)[0].failure is None:
+        if result.failure is not None and run_plan(plan, events_max=MUTANT_EVENTS_MAX)[0].failure is None:
             return Trial(task.mutant, task.trial, count, result.failure.about)
     return Trial(task.mutant, task.trial, TRIAL_SEEDS_MAX, "")
 
@@ -107,33 +106,33 @@ def _heed_nobody() -> None:
 class Prover:
     """``out`` prints a line at once; ``report`` is what has been found so far."""
 
-    def __init__(
-        self, *, minutes: float, processes: int, first_seed: int = 1, out: Callable[[str], None] = print
-    ) -> None:
+    def __init__(self, *, processes: int, first_seed: int = 1, out: Callable[[str], None] = print) -> None:
         self.report = Report()
         self._began = time.time()
-        self._deadline = self._began + 60 * minutes if minutes else 0.0
         self._processes = processes
         self._first_seed = first_seed
         self._out = out
         self._told_at = self._began
 
-    def prove(self, *, seeds: int = SEEDS_MIN, trials: int = TRIALS, hours_min: float = HOURS_MIN) -> bool:
+    def prove(self, *, seeds: int = SEEDS_MIN, trials: int = TRIALS, hours_min: float | None = None) -> bool:
         """Everything once: so many seeds, every mutant. Whether it is a proof."""
         with workers(self._processes) as do:
             for done in do(self._tasks(seeds, trials)):
                 self._take(done)
+        if hours_min is None:
+            hours_min = seeds * HOURS_PER_SEED
         mutants = MUTANTS if trials else ()
         problems = self.report.problems(seeds_min=seeds, hours_min=hours_min, mutants=mutants)
         return self._conclude(problems)
 
-    def soak(self) -> bool:
-        """New seeds until the time is over or somebody interrupts it."""
+    def soak(self, minutes: float) -> bool:
+        """New seeds for ``minutes`` (0: without end), or until interrupted."""
+        deadline = self._began + 60 * minutes if minutes else 0.0
         try:
             with workers(self._processes) as do:
-                for done in do(self._endless()):
+                for done in do(self._endless(deadline)):
                     self._take(done)
-                    if self._deadline and time.time() > self._deadline:
+                    if deadline and time.time() > deadline:
                         break
         except KeyboardInterrupt:
             self._out("interrupted")
@@ -143,11 +142,11 @@ class Prover:
 
     def _tasks(self, seeds: int, trials: int) -> Iterator[Task]:
         # A hunt for each first: how long they take differs most, and nobody must wait for the last of them
-        # alone. More hunts last, as far as there is time: they make medians better, and no verdict.
+        # alone. Further hunts come last.
         if trials:
             yield from self._hunts(0)
         for seed in range(self._first_seed, self._first_seed + seeds):
-            yield Task(seed, USUAL, deadline=self._deadline)
+            yield Task(seed, USUAL)
         for trial in range(1, trials):
             yield from self._hunts(trial)
 
@@ -155,12 +154,12 @@ class Prover:
         first_seed = self._first_seed + (trial + 1) * TRIAL_SEEDS_APART
         for name, mutant in MUTANTS.items():
             if trial == 0 or mutant.sees is None:
-                yield Task(first_seed, SHORT, name, trial, self._deadline)
+                yield Task(first_seed, SHORT, name, trial)
 
-    def _endless(self) -> Iterator[Task]:
+    def _endless(self, deadline: float) -> Iterator[Task]:
         seed = self._first_seed
-        while not self._deadline or time.time() < self._deadline:
-            yield Task(seed, USUAL, deadline=self._deadline)
+        while not deadline or time.time() < deadline:
+            yield Task(seed, USUAL, deadline=deadline)
             seed += 1
 
     # -- what comes back ----------------------------------------------------------------------------

@@ -9,7 +9,6 @@ import asyncio
 import heapq
 from collections import deque
 from collections.abc import Callable
-from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from .violation import Violation
@@ -62,8 +61,16 @@ class Agenda:
         """What runs before time goes on."""
         self.heap: list[tuple[int, int, Handle]] = []
         """What runs later: (time, order, what)."""
-        self._orders = count(1)
-        self.next_order = self._orders.__next__
+        self.last_order = 0
+        """How many events were scheduled so far."""
+        self.events_max = 1 << 62
+        """A run with more events counts as endless."""
+
+    def next_order(self) -> int:
+        self.last_order += 1
+        if self.last_order > self.events_max:
+            raise Endless(f"more than {self.events_max:,} events")
+        return self.last_order
 
     @staticmethod
     def running() -> asyncio.AbstractEventLoop | None:
@@ -73,11 +80,6 @@ class Agenda:
     def put(self, when_ns: int, handle: Handle) -> None:
         """Let ``handle`` run at ``when_ns``, or now if that is over."""
         heapq.heappush(self.heap, (when_ns, self.next_order(), handle))
-
-    @property
-    def last_order(self) -> int:
-        """How much has been put down so far: a measure of what has happened."""
-        return int(self._orders.__reduce__()[1][0]) - 1
 
     def run_to(self, end_ns: int) -> None:
         """Everything that happens up to ``end_ns``, included. What a callback raises comes out here."""
@@ -139,6 +141,10 @@ class Agenda:
                 self.now_ns = first[0]
                 spins = 0
             ready.append(first[2])
+
+
+class Endless(BaseException):
+    """The run does not end. Not an Exception, because the code under test catches those and continues."""
 
 
 class ProcessEnded(BaseException):

@@ -1,0 +1,32 @@
+"""A watchdog for the one kind of endless run that counting events cannot see: a callback that never returns."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+
+from ..sim.agenda import Endless
+
+STUCK_S = 30.0
+"""Processor seconds without a single event. A whole run of many thousand events takes about one."""
+
+
+@contextmanager
+def watchdog(progress: Callable[[], int], stuck_s: float = STUCK_S) -> Iterator[None]:
+    """Raise :class:`Endless` in the block when ``progress()`` stops changing. Main thread only."""
+    seen = progress()
+
+    def check(number: int, frame: FrameType | None) -> None:
+        nonlocal seen
+        if seen == (seen := progress()):
+            raise Endless(f"no event in {stuck_s:g} s of processor time")
+
+    before = signal.signal(signal.SIGVTALRM, check)
+    signal.setitimer(signal.ITIMER_VIRTUAL, stuck_s, stuck_s)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, before)

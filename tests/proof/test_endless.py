@@ -1,0 +1,27 @@
+"""Whether a run is endless is decided by counting, not by the machine's speed."""
+
+import pytest
+
+from fencepost.jepsen.proof.replay import run_plan
+from fencepost.jepsen.proof.schedule import SHORT, plan_of
+from fencepost.jepsen.proof.watchdog import watchdog
+from fencepost.jepsen.sim.agenda import Endless
+
+
+def test_a_run_fails_by_its_count_of_events():
+    plan = plan_of(1, SHORT)
+    events = run_plan(plan)[0].events
+    assert run_plan(plan, events_max=events)[0].failure is None
+    assert run_plan(plan, events_max=events // 2)[0].failure.about == "it does not end"
+
+
+def test_the_watchdog_waits_for_as_long_as_there_is_progress():
+    progress = [1, 2, 3, 4, 4]
+
+    def spin():
+        while True:
+            pass
+
+    with pytest.raises(Endless), watchdog(lambda: progress.pop(0), stuck_s=0.01):
+        spin()
+    assert progress == []
