@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from ...raft.core.errors import CheckFailed, ConfigurationError
-from ..app import FencepostCommand, UsageProblem, current_session, run_async
+from ..app import FencepostCommand, current_session, run_async
 from ..output import Column, Renderer
 from .evidence import Evidence
 from .narrator import Narrator, PlainNarrator, TerminalNarrator
@@ -25,6 +25,7 @@ from .stage import Stage
 TITLES = {
     "stale-leader": "a frozen leader's late write",
     "crash-loop": "leaders that are killed around a payment",
+    "partition": "a leader that is cut off from its peers",
     "rolling": "a restart of every node under load",
 }
 
@@ -44,7 +45,7 @@ TITLES = {
     default="stale-leader",
     show_default=True,
     help="stale-leader: it freezes and wakes; crash-loop: kill -9; rolling: SIGTERM, one after the other; "
-    "partition: not in this version.",
+    "partition: the leader is cut off from its peers.",
 )
 @click.option("--keep", type=click.Path(path_type=Path), metavar="DIR", help="Leave ledger, logs and settings in DIR.")
 @click.option("--seed", type=click.IntRange(min=0), metavar="N", help="Same payments as in the run that printed it.")
@@ -52,12 +53,6 @@ TITLES = {
 @click.pass_context
 def demo(ctx: click.Context, nodes: str, scenario: str, keep: Path | None, seed: int | None, plain: bool) -> None:
     render = current_session().render
-    if scenario == "partition":
-        raise UsageProblem(
-            "the scenario partition is not there yet: cutting links between processes of one machine needs rights or a "
-            "proxy that this version does not have; nothing was started",
-            tried=["stale-leader shows the same danger: a leader that is cut off and does not know it"],
-        )
     chosen = seed if seed is not None else secrets.randbelow(10_000)
     narrator = _narrator(render, plain)
     ctx.exit(run_async(lambda: run(render, narrator, scenario, int(nodes), chosen, keep)))
@@ -134,6 +129,8 @@ _VERDICTS = {
     "(guarantee: fenced)",
     "crash-loop": "leaders died before, after and around payments, and each payment took effect exactly once "
     "(guarantee: fenced)",
+    "partition": "the majority continued without the leader that was cut off, and each payment took effect exactly "
+    "once (guarantee: fenced)",
     "rolling": "every node was restarted under load, and each payment took effect exactly once (guarantee: fenced)",
 }
 

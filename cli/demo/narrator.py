@@ -149,7 +149,7 @@ class TerminalNarrator(_Story):
             yield
 
 
-_CONDITION_STYLES = {"frozen": "cyan", "killed": "red", "stopped": "yellow", "starting": "yellow"}
+_CONDITION_STYLES = {"frozen": "cyan", "killed": "red", "cut off": "red", "stopped": "yellow", "starting": "yellow"}
 
 
 def render(picture: Picture) -> RenderableType:

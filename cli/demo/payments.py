@@ -39,6 +39,10 @@ sql = "INSERT INTO entries VALUES (:operation_id, :account, :cents, :memo)"
 [resources.{RESOURCE}.effects.pay_slowly]
 sql = "INSERT INTO entries VALUES (:operation_id, :account, :cents, :memo)"
 think = "{THINK_S * 1000:.0f}ms"
+# Takes longer than an election.
+[resources.{RESOURCE}.effects.pay_late]
+sql = "INSERT INTO entries VALUES (:operation_id, :account, :cents, :memo)"
+think = "4s"
 """
 
 _ACCOUNTS = ("alice", "bob", "carol", "dave", "erin")

@@ -110,6 +110,36 @@ async def crash_loop(stage: Stage) -> None:
     await stage.finish()
 
 
+async def partition(stage: Stage) -> None:
+    tell = stage.narrator
+    node = (await _opening(stage))["node_id"]
+    tell.act("The network cuts the leader off in the middle of a payment")
+    tell.say("Its links to the other nodes go silent. It keeps running, and it still reaches the ledger.")
+    payment = stage.payments.pay("pay_late")
+    await stage.dispatched(node, payment)
+    stage.isolate(node)
+    tell.fact(f"{node} is cut off while it executes {payment.operation_id}")
+
+    tell.act("The majority elects another leader")
+    successor = await stage.elected(besides=[node])
+    await stage.succeeded(successor["node_id"], payment)
+    _tell_election(stage, successor)
+    if refusal := await stage.refusal(payment, within_s=2):
+        stage.payments.note("late-write", operation_id=payment.operation_id, node=node)
+        tell.fact(f"the ledger refused {node}'s write: {refusal.reason}, token {refusal.token} < {refusal.stored}")
+    else:
+        stage.payments.note("recognised", operation_id=payment.operation_id)
+        tell.fact(f"{node}'s write came before the new token; the ledger recognised the second attempt as a duplicate")
+    await stage.payments.answered_more(10)
+
+    tell.act("The network heals")
+    stage.heal(node)
+    await _follows(stage, node)
+    tell.fact(f"{node} drops the entries that it could not commit, and follows")
+    await stage.payments.answered_more(10)
+    await stage.finish()
+
+
 async def rolling(stage: Stage) -> None:
     tell = stage.narrator
     leader = await _opening(stage)
@@ -137,6 +167,7 @@ async def rolling(stage: Stage) -> None:
 SCENARIOS: dict[str, Callable[[Stage], Awaitable[None]]] = {
     "stale-leader": stale_leader,
     "crash-loop": crash_loop,
+    "partition": partition,
     "rolling": rolling,
 }
 

@@ -13,6 +13,7 @@ from ...raft.core.errors import FencepostError
 from ...raft.effects.resources.audit import read_ledger
 from ...raft.effects.resources.ledger import AcceptedOperation, Refusal
 from ..local_cluster import LocalCluster, Status, until
+from ..local_network import LocalNetwork
 from .narrator import Narrator, NodePicture, Picture
 from .payments import DEFINITIONS, LEDGER_FILE, RESOURCE, Payment, Payments
 
@@ -29,6 +30,7 @@ class Stage:
         self.cluster = LocalCluster(
             folder, nodes=[f"n{number + 1}" for number in range(nodes)], definitions=DEFINITIONS, command=command
         )
+        self._network = LocalNetwork(folder, self.cluster.peers)
         self.payments: Payments
         self._conditions = dict.fromkeys(self.cluster.nodes, "starting")
         self._seen: dict[str, Status] = {}
@@ -36,6 +38,7 @@ class Stage:
 
     async def __aenter__(self) -> Stage:
         async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self._network)
             await stack.enter_async_context(self.cluster)
             self.start()
             client = await stack.enter_async_context(self.cluster.client())
@@ -67,6 +70,14 @@ class Stage:
     def thaw(self, *nodes: str) -> None:
         self.cluster.thaw(*nodes)
         self._note("running", nodes)
+
+    def isolate(self, node: str) -> None:
+        self._network.isolate(node)
+        self._note("cut off", [node])
+
+    def heal(self, node: str) -> None:
+        self._network.heal()
+        self._note("running", [node])
 
     async def stop(self, *nodes: str) -> dict[str, int]:
         """SIGTERM; exit codes by node. The proof is told of them."""

@@ -116,6 +116,7 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(runs: dict[str, R
     [
         ("stale-leader", "late write of"),
         ("crash-loop", "tried again and recognised as done already"),
+        ("partition", "the majority continued without the leader that was cut off"),
         ("rolling", "times a node was asked to stop, and it ended by itself with 0"),
     ],
 )
@@ -159,13 +160,6 @@ def _command_line(process: Path) -> str:
         return (process / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
     except OSError:
         return ""
-
-
-async def test_a_scenario_that_is_not_there_yet_says_so(tmp_path: Path) -> None:
-    refused = await _command(tmp_path, "demo", "--scenario", "partition")
-    assert refused.code == 2
-    assert "the scenario partition is not there yet" in refused.flat
-    assert "nothing was started" in refused.flat
 
 
 async def test_a_folder_with_something_in_it_is_left_alone(tmp_path: Path) -> None:
