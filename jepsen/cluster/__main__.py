@@ -9,13 +9,14 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+from .nemesis import FAULTS
 from .run import Outcome, Settings, run, write_report
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.cluster", description=__doc__)
     actions = parser.add_subparsers(dest="action", required=True)
-    made = actions.add_parser("run", help="commands over three resources, with leaders killed and frozen")
+    made = actions.add_parser("run", help="commands over three resources, under faults of processes, hosts and network")
     made.add_argument("--commands", type=int, default=100_000)
     made.add_argument("--seed", type=int, default=1)
     made.add_argument(
@@ -50,8 +51,9 @@ def conclude(outcome: Outcome, out: Callable[[str], None]) -> int:
     for name, sentences in verdict.violations.items():
         for sentence in sentences:
             out(f"VIOLATED: {name}: {sentence}")
+    faults = ", ".join(f"{report[name]} {name.replace('_', ' ')}" for name in FAULTS)
     out(
-        f"{report['commands']} commands, {report['kills']} kills, {report['freezes']} freezes, "
+        f"{report['commands']} commands, {faults}, "
         f"{report['leaderships']} leaderships, {report['stale_refusals']} stale refusals, "
         f"{report['duplicates_recognised']} duplicates recognised, longest gap {report['longest_gap_s']} s, "
         f"{report['violations']} violations in {report['whole_s']:.0f} s"

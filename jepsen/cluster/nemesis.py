@@ -1,19 +1,30 @@
-"""What is done to the cluster while it works: the leader is killed and frozen in turn, and the servers crash."""
+"""Faults injected while the cluster works: into the leader, its network, its host, and the resources' servers."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from itertools import cycle
 from typing import Any
 
-from ...cli.local_cluster import LocalCluster
+from ...cli.local_cluster import LocalCluster, until
+from ...cli.local_network import LocalNetwork
+from ...raft.core.errors import CheckFailed, FencepostError
 from ...raft.core.token import FencingToken
 from .evidence import FenceSample, database_fence, file_fence
+from .host import DESCRIPTORS, Host
 from .servers import Server
 from .workload import DATABASE, FILE
 
+FAULTS = ("kills", "freezes", "partitions", "clock_jumps", "floods", "log_stalls", "log_closures", "server_crashes")
+SCHEDULE = (*FAULTS, "kills", "freezes", "partitions", "kills", "freezes")
+CLOCK_JUMP_NS = 40 * 86_400 * 10**9
+ANSWERS_WITHIN_S = 15.0
 ELECTION_TIMEOUT_S = 0.5
 RECOVERS_WITHIN_S = 60.0
 FROZEN_MAX_S = 6.0
@@ -23,29 +34,26 @@ away: its successor is kept waiting there until it wakes or ends."""
 
 @dataclass(slots=True)
 class Faults:
-    kills: int = 0
-    freezes: int = 0
+    counts: Counter[str] = field(default_factory=Counter)
+    casualties: list[str] = field(default_factory=list)
+    """Nodes that a fault ended or blocked, although it must not."""
     cut_short: int = 0
     """Freezes that were ended because the successor had not got every resource for so long."""
-    server_crashes: int = 0
     recoveries_s: list[float] = field(default_factory=list)
-    """From a kill or freeze of the leader until one was active at every resource."""
+    """From a kill, freeze or partition of the leader until one was active at every resource."""
 
     def as_json(self) -> dict[str, Any]:
         ordered = sorted(self.recoveries_s)
         return {
-            "kills": self.kills,
-            "freezes": self.freezes,
+            **{name: self.counts[name] for name in FAULTS},
             "freezes_cut_short": self.cut_short,
-            "server_crashes": self.server_crashes,
             "recovery_median_s": round(ordered[len(ordered) // 2], 3) if ordered else None,
             "recovery_longest_s": round(ordered[-1], 3) if ordered else None,
         }
 
 
 class Nemesis:
-    """``every_s``: pauses between two faults are drawn from there. ``servers`` are crashed and started again, one
-    in turn after every ``server_every`` of the other faults."""
+    """Repeats the faults of ``schedule`` in order, with pauses drawn from ``every_s``."""
 
     def __init__(
         self,
@@ -54,30 +62,39 @@ class Nemesis:
         *,
         database_url: str,
         servers: list[Server],
-        every_s: tuple[float, float] = (2.0, 5.0),
-        server_every: int = 10,
+        network: LocalNetwork,
+        hosts: Mapping[str, Host],
+        every_s: tuple[float, float],
+        schedule: Sequence[str],
     ) -> None:
         self.faults = Faults()
         self.samples: list[FenceSample] = []
         self._cluster = cluster
         self._chance = random.Random(f"faults {seed}")
         self._database_url = database_url
-        self._servers = servers
+        self._servers = cycle(servers)
+        self._network = network
+        self._hosts = hosts
         self._every_s = every_s
-        self._server_every = server_every
+        self._schedule = schedule
 
     async def run(self, ends: asyncio.Event) -> None:
-        """Until ``ends`` is set; every process runs then."""
-        faults = self.faults
-        while not await self._pause(ends):
-            leader = await self._ready()
-            done = faults.kills + faults.freezes
-            if self._servers and done >= (faults.server_crashes + 1) * self._server_every:
-                await self._crash_server(self._servers[faults.server_crashes % len(self._servers)])
-            elif faults.kills > faults.freezes:
-                await self._freeze(leader)
-            else:
-                await self._kill(leader)
+        """Until ``ends`` is set and the schedule was run once, however fast the machine. Every process runs then."""
+        inject = {
+            "kills": self._kill,
+            "freezes": self._freeze,
+            "partitions": self._partition,
+            "clock_jumps": self._jump_clock,
+            "floods": self._flood,
+            "log_stalls": self._stall_log,
+            "log_closures": self._close_log,
+            "server_crashes": self._crash_server,
+        }
+        for number, name in enumerate(cycle(self._schedule)):
+            if await self._pause(ends) and number >= len(self._schedule):
+                return
+            await inject[name](await self._ready())
+            self.faults.counts[name] += 1
             await self._ready()
 
     async def _pause(self, ends: asyncio.Event) -> bool:
@@ -99,7 +116,6 @@ class Nemesis:
     async def _kill(self, leader: str) -> None:
         began = time.monotonic()
         self._cluster.kill(leader)
-        self.faults.kills += 1
         if self._chance.random() < 0.5:
             await self._recovered(began, besides=leader)
             self._cluster.start(leader)
@@ -111,7 +127,6 @@ class Nemesis:
     async def _freeze(self, leader: str) -> None:
         began = time.monotonic()
         self._cluster.freeze(leader)
-        self.faults.freezes += 1
         try:
             await asyncio.sleep(self._chance.uniform(1.5, 4.0) * ELECTION_TIMEOUT_S)
             if self._chance.random() < 0.75:  # Else it wakes while its successor is still at it.
@@ -122,12 +137,75 @@ class Nemesis:
         finally:
             self._cluster.thaw(leader)
 
+    async def _partition(self, leader: str) -> None:
+        began = time.monotonic()
+        inbound, outbound = self._chance.choice([(True, True), (True, False), (False, True)])
+        self._network.isolate(leader, inbound=inbound, outbound=outbound)
+        await self._recovered(began, besides=leader)
+        self._network.heal()
+
+    async def _jump_clock(self, leader: str) -> None:
+        """A node is elected with a wrong clock, which then jumps the other way while it leads."""
+        node = self._chance.choice([each for each in self._cluster.nodes if each != leader])
+        for offset_ns in self._chance.sample([CLOCK_JUMP_NS, -CLOCK_JUMP_NS], 2):
+            self._hosts[node].set_clock(offset_ns)
+            await self._elect(node)
+            await asyncio.sleep(2 * ELECTION_TIMEOUT_S)
+        self._hosts[node].set_clock(0)
+
+    async def _elect(self, node: str) -> None:
+        async def leads() -> bool:
+            leader = await self._ready()
+            if leader != node:
+                with suppress(FencepostError):
+                    await self._cluster.call(leader, "cluster.transfer_leader", {"target": node})
+            return leader == node
+
+        await until(leads, within_s=RECOVERS_WITHIN_S, what=f"{node} as leader")
+
+    async def _flood(self, leader: str) -> None:
+        """More connections than the node has descriptors."""
+        host, port = self._cluster.endpoints[leader].split(":")
+        with ExitStack() as connections:
+            for _ in range(DESCRIPTORS + 100):
+                with suppress(OSError):
+                    writer = (await asyncio.open_connection(host, int(port)))[1]
+                    connections.callback(writer.transport.abort)
+            await asyncio.sleep(2 * ELECTION_TIMEOUT_S)
+        await self._survives(leader, "a flood of connections")
+
+    async def _stall_log(self, leader: str) -> None:
+        self._hosts[leader].stall_log_reader()
+        await self._survives(leader, "a stalled log reader")
+        self._hosts[leader].start_log_reader()
+
+    async def _close_log(self, leader: str) -> None:
+        self._hosts[leader].end_log_reader()
+        await self._survives(leader, "a closed log pipe")
+        self._hosts[leader].start_log_reader()
+
+    async def _survives(self, node: str, fault: str) -> None:
+        """The node must still step down, which makes it log and write, and then answer. Restarted if it does not."""
+
+        async def follows() -> bool:
+            with suppress(FencepostError):
+                await self._cluster.call(node, "cluster.step_down")
+            status = await self._cluster.status(node)
+            return status is not None and status["leader"] not in (node, "", None)
+
+        try:
+            await until(follows, within_s=ANSWERS_WITHIN_S, what=f"{node} answers after {fault}")
+        except CheckFailed as error:
+            self.faults.casualties.append(error.message)
+            self._cluster.kill(node)
+            self._cluster.start(node)
+
     async def _recovered(self, began: float, besides: str = "") -> None:
         await self._ready(besides)
         self.faults.recoveries_s.append(time.monotonic() - began)
 
-    async def _crash_server(self, server: Server) -> None:
+    async def _crash_server(self, leader: str) -> None:
+        server = next(self._servers)
         server.end()
-        self.faults.server_crashes += 1
         await asyncio.sleep(self._chance.uniform(0.0, 1.0))
         await server.start()

@@ -13,18 +13,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...cli.local_cluster import LocalCluster
+from ...cli.local_cluster import LocalCluster, node_command
+from ...cli.local_network import LocalNetwork
 from ...raft.core.entry import EntryKind
 from .evidence import Evidence, gather
+from .host import Host
 from .judge import ONCE, Verdict, judge
 from .load import Load
-from .nemesis import Faults, Nemesis
-from .servers import ApiServer, PostgresServer, Server
+from .nemesis import SCHEDULE, Faults, Nemesis
+from .servers import ApiServer, PostgresServer
 from .workload import commands as make_commands
 from .workload import definitions
 
 CLIENT_TIMEOUT_S = 60.0
 STOPS_WITHIN_S = 60.0
+CLUSTER_TIME_AHEAD_MAX_S = 60.0
 REPEATS = 500
 TELLS_EVERY_S = 15.0
 
@@ -37,10 +40,9 @@ class Settings:
     """Commands a second, at most; 0 for as fast as they are taken."""
     every_s: tuple[float, float] = (2.0, 5.0)
     """Between two faults."""
-    server_every: int = 10
-    """After so many faults a server crashes; 0 for never."""
-    node_command: Sequence[str] = ()
-    """The command that runs a node; tests plant faults with it."""
+    schedule: Sequence[str] = SCHEDULE
+    prelude: str = ""
+    """Python that every node runs first; tests plant faults with it."""
 
 
 class Outcome(NamedTuple):
@@ -61,8 +63,10 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
         cluster = LocalCluster(
             folder / "cluster",
             definitions=definitions(api=f"http://127.0.0.1:{api.port}", database=database.url),
-            command=settings.node_command or None,
         )
+        network = await stack.enter_async_context(LocalNetwork(cluster.folder, cluster.peers))
+        hosts = {node: stack.enter_context(Host(cluster.log_path(node))) for node in cluster.nodes}
+        cluster.commands = {node: node_command(host.prelude + settings.prelude) for node, host in hosts.items()}
         await stack.enter_async_context(cluster)
         cluster.start()
         await cluster.ready(within_s=60)
@@ -70,9 +74,11 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
             cluster,
             settings.seed,
             database_url=database.url,
-            servers=_servers(settings, database, api),
+            servers=[database, api],
+            network=network,
+            hosts=hosts,
             every_s=settings.every_s,
-            server_every=settings.server_every or 1,
+            schedule=settings.schedule,
         )
         client = await stack.enter_async_context(cluster.client(timeout_s=CLIENT_TIMEOUT_S))
         load = Load(client, rate=settings.rate)
@@ -94,15 +100,16 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
     verdict = judge(evidence)
     for sentence in repeated:
         verdict.found(ONCE, sentence)
+    for sentence in nemesis.faults.casualties:
+        verdict.found("nodes survive", sentence)
+    ahead_s = evidence.entries[-1].time_ns / 1e9 - time.time()
+    if ahead_s > CLUSTER_TIME_AHEAD_MAX_S:
+        verdict.found("cluster time", f"one wrong clock moved it {ahead_s:.0f} s ahead")
     for node, code in exit_codes.items():
         if code:
             verdict.found("nodes stop", f"{node} was asked to stop and ended with {code}")
     report = report_of(settings, evidence, verdict, load, nemesis.faults, loaded_s, time.monotonic() - began)
     return Outcome(evidence, verdict, report)
-
-
-def _servers(settings: Settings, *servers: Server) -> list[Server]:
-    return list(servers) if settings.server_every else []
 
 
 async def _both(load: Load, nemesis: Nemesis, commands: list[Any], out: Callable[[str], None]) -> None:
@@ -114,11 +121,7 @@ async def _both(load: Load, nemesis: Nemesis, commands: list[Any], out: Callable
         nonlocal told
         if time.monotonic() - told >= TELLS_EVERY_S:
             told = time.monotonic()
-            faults = nemesis.faults
-            out(
-                f"{told - began:5.0f} s: {done} of {len(commands)} commands, "
-                f"{faults.kills} kills, {faults.freezes} freezes"
-            )
+            out(f"{told - began:5.0f} s: {done} of {len(commands)} commands, {nemesis.faults.counts.total()} faults")
 
     async def work() -> None:
         try:

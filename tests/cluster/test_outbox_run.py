@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.local_cluster import node_command
 from fencepost.jepsen.cluster.__main__ import conclude
-from fencepost.jepsen.cluster.run import Outcome, Settings, run
+from fencepost.jepsen.cluster.nemesis import FAULTS, SCHEDULE
+from fencepost.jepsen.cluster.run import Settings, run
 
 from ..cli.running import environment
 from ..servers.postgres import postgres_programs
@@ -72,18 +72,15 @@ def folder() -> Iterator[Path]:
     shutil.rmtree(path, ignore_errors=True)
 
 
-async def play(folder: Path, *, commands: int, seed: int, prelude: str = "") -> Outcome:
-    command = node_command(prelude) if prelude else ()
-    settings = Settings(commands, seed, rate=150, every_s=OFTEN_S, server_every=3, node_command=command)
-    return await run(folder, settings)
+async def play(folder, *, commands, seed, prelude="", schedule=SCHEDULE):
+    return await run(folder, Settings(commands, seed, rate=150, every_s=OFTEN_S, schedule=schedule, prelude=prelude))
 
 
 async def test_every_command_once_and_in_order_whoever_is_killed_or_frozen_s47_s50_s52(folder: Path) -> None:
     report = (await play(folder, commands=4000, seed=1)).report
     assert report["violated"] == {}
     assert report["kills"] >= 2
-    assert report["freezes"] >= 1
-    assert report["server_crashes"] >= 1
+    assert [name for name in FAULTS if not report[name]] == []
     assert sum(each["effects"] for each in report["resources"].values()) == 4000
     assert report["repeats_replayed"] == 500
 
@@ -94,7 +91,7 @@ async def test_every_command_once_and_in_order_whoever_is_killed_or_frozen_s47_s
     ids=["no fence", "no dedupe", "no lanes"],
 )
 async def test_a_fault_in_the_nodes_is_found(folder: Path, prelude: str, violated: str) -> None:
-    outcome = await play(folder, commands=2200, seed=3, prelude=prelude)
+    outcome = await play(folder, commands=2200, seed=3, prelude=prelude, schedule=("kills", "freezes") * 3)
     assert violated in outcome.verdict.violations, outcome.report
     assert conclude(outcome, lambda line: None) == 1
 
@@ -109,7 +106,7 @@ def test_the_command_writes_a_report_and_keeps_what_it_was_asked_to(folder: Path
         env=environment(),
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=300,
     )
     assert made.returncode == 0, made.stdout + made.stderr
     found = json.loads(report.read_text())

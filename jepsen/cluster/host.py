@@ -1,0 +1,80 @@
+"""What a node's machine provides and the nemesis can break: its wall clock, its descriptors, the reader of its log."""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+import os
+import resource
+import time
+from contextlib import suppress
+from pathlib import Path
+
+DESCRIPTORS = 512
+"""The soft and the hard limit of a node."""
+
+
+class Host:
+    """The nemesis's side, a context manager. The node runs :attr:`prelude` first; its stderr is copied to ``log``."""
+
+    def __init__(self, log: Path) -> None:
+        self.prelude = f"from {__name__} import move_in\nmove_in({str(log)!r})\n"
+        self._log = log
+        self._pipe = -1
+        log.with_suffix(".clock").write_bytes(bytes(8))
+        self._offset = _clock_offset(log)
+
+    def __enter__(self) -> Host:
+        os.mkfifo(self._log.with_suffix(".pipe"))
+        self.start_log_reader()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end_log_reader()
+        self._log.with_suffix(".pipe").unlink()
+
+    def set_clock(self, offset_ns: int) -> None:
+        self._offset[0] = offset_ns
+
+    def start_log_reader(self) -> None:
+        if self._pipe < 0:
+            # Also open for writing, so that the pipe has no end of file between two processes of the node.
+            self._pipe = os.open(self._log.with_suffix(".pipe"), os.O_RDWR | os.O_NONBLOCK)
+        asyncio.get_running_loop().add_reader(self._pipe, self._copy_log)
+
+    def stall_log_reader(self) -> None:
+        """Stop reading and fill the pipe, so that the node's next write blocks."""
+        asyncio.get_running_loop().remove_reader(self._pipe)
+        for size in (512, 1):
+            with suppress(BlockingIOError):
+                while True:
+                    os.write(self._pipe, bytes(size))
+
+    def end_log_reader(self) -> None:
+        """Close the pipe, so that the node's next write fails."""
+        if self._pipe >= 0:
+            asyncio.get_running_loop().remove_reader(self._pipe)
+            self._copy_log()
+            os.close(self._pipe)
+            self._pipe = -1
+
+    def _copy_log(self) -> None:
+        with self._log.open("ab") as log, suppress(BlockingIOError):
+            while True:
+                log.write(os.read(self._pipe, 1 << 16).replace(b"\0", b""))
+
+
+def move_in(log: str) -> None:
+    """The node's side: take clock, limit and stderr from the :class:`Host` of ``log``."""
+    resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
+    with Path(log).with_suffix(".pipe").open("wb") as pipe:
+        os.dup2(pipe.fileno(), 2)
+    offset, true_ns = _clock_offset(Path(log)), time.time_ns
+    time.time_ns = lambda: true_ns() + offset[0]
+    time.time = lambda: time.time_ns() / 1e9
+
+
+def _clock_offset(log: Path) -> memoryview:
+    """One integer of nanoseconds, shared between the two processes."""
+    with log.with_suffix(".clock").open("r+b") as file:
+        return memoryview(mmap.mmap(file.fileno(), 8)).cast("q")
