@@ -260,6 +260,7 @@ class EffectsCoordinator:
                 "token": None,
                 "pending": len(self._machine.pending.get(name, ())),
                 "in_flight": 0,
+                "blocked_lanes": {"count": 0, "lanes": []},
                 "dead": counts.get(OperationState.DEAD, 0),
                 "in_doubt": counts.get(OperationState.IN_DOUBT, 0),
                 "stale_refusals": self.stale_refusals[name],

@@ -317,6 +317,9 @@ class Dispatcher:
         """Whether a lane stands still for a head that cannot start, or for a dead letter."""
         return self._queue.has_standing
 
+    def blocked_lanes(self) -> dict[str, Any]:
+        return self._queue.blocked_lanes()
+
     def _end(self, batch: Batch) -> None:
         self._running -= 1
         self.in_flight -= len(batch.operations)

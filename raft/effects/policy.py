@@ -12,6 +12,7 @@ from ..outbox.transitions import Verdict
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, Randomness
 
 ERROR_CHARACTERS_MAX = 1000
+DEFAULT_ATTEMPTS = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,8 +20,9 @@ class RetryPolicy:
     """Times are nanoseconds. The pause before attempt n+1 is drawn from zero to
     ``backoff_ns * 2**(n-1)``, at most ``backoff_max_ns`` (full jitter)."""
 
-    max_attempts: int = 10
-    """Failed attempts after which a command is dead; in doubt if the last one had no answer."""
+    max_attempts: int | None = None
+    """Failed attempts after which a command is dead; in doubt if the last one had no answer. None:
+    :data:`DEFAULT_ATTEMPTS`, and more for as long as the resource's horizon lasts, if it has one."""
     backoff_ns: int = 100_000_000
     backoff_max_ns: int = 30_000_000_000
     lost_max: int = 20
@@ -141,7 +143,7 @@ def judge(
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
         # Neither refused nor recognised by the other side: repeating it may do it twice.
         verdict = Verdict.IN_DOUBT
-    elif operation.failures + 1 >= policy.max_attempts:
+    elif operation.failures + 1 >= (policy.max_attempts or DEFAULT_ATTEMPTS):
         # No answer is no failure, however often: the last attempt, too, may have been applied, and who
         # is told that the command failed does it again under another id.
         verdict = Verdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else Verdict.DEAD

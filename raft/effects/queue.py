@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
+from itertools import chain, islice
+from typing import Any
 
 from ..outbox.operation import TERMINAL, Operation, OperationState
 
 _COMMITTED = OperationState.COMMITTED
 _RETRY_WAIT = OperationState.RETRY_WAIT
 _DEAD = OperationState.DEAD
+
+BLOCKED_LANES_SHOWN = 10
 
 
 class DispatchQueue:
@@ -41,8 +45,10 @@ class DispatchQueue:
         self._waited = 0
         self._standing: set[str] = set()
         """Lanes whose head cannot start here."""
-        self._dead: dict[str, set[int]] = {}
-        """Dead letters by lane: their indexes. Empty unless they block it."""
+        self._retrying: dict[str, Operation] = {}
+        """The heads of lanes that wait for a retry, or are in one."""
+        self._dead: dict[str, dict[int, Operation]] = {}
+        """Dead letters by lane and index. Empty unless they block it."""
 
     def startable(self, operation: Operation) -> bool:
         state = operation.state
@@ -79,10 +85,14 @@ class DispatchQueue:
         # effect had, and that was put on record only now.
         while lane and lane[0].state in TERMINAL:
             lane.popleft()
+        if self._retrying:
+            self._retrying.pop(name, None)
         if not lane:
             del self._lanes[name]
         elif self.startable(lane[0]) and name not in self._dead:
             self._enter(lane[0], name)
+            if lane[0].error:
+                self._retrying[name] = lane[0]
         else:
             self._standing.add(name)
 
@@ -108,7 +118,7 @@ class DispatchQueue:
     def died(self, operation: Operation) -> None:
         """It is a dead letter, from now on or from before."""
         if self._dead_blocks and operation.lane:
-            self._dead.setdefault(operation.lane, set()).add(operation.index)
+            self._dead.setdefault(operation.lane, {})[operation.index] = operation
 
     def redriven(self, operation: Operation) -> None:
         """A dead letter is none any more, and has a new place: behind everything that is here."""
@@ -125,7 +135,7 @@ class DispatchQueue:
 
     def _unblock(self, operation: Operation) -> None:
         letters = self._dead[operation.lane]
-        letters.discard(operation.index)
+        letters.pop(operation.index, None)
         if not letters:
             del self._dead[operation.lane]
 
@@ -133,6 +143,35 @@ class DispatchQueue:
     def has_standing(self) -> bool:
         """Whether a lane stands, or will as soon as something comes."""
         return bool(self._standing or self._dead)
+
+    def blocked_lanes(self) -> dict[str, Any]:
+        """The number of blocked lanes and a few of them, those that need an operator first. Constant time."""
+        names = chain(sorted(islice(self._standing, BLOCKED_LANES_SHOWN)), self._retrying)
+        return {
+            "count": len(self._standing) + len(self._retrying),
+            "lanes": [self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
+        }
+
+    def _describe(self, name: str) -> dict[str, Any]:
+        lane = self._lanes[name]
+        if name in self._dead:
+            head, reason = next(iter(self._dead[name].values())), "dead"
+        elif name in self._retrying:
+            head, reason = self._retrying[name], "retrying"
+        elif lane[0].effect not in self._known_effects:
+            head, reason = lane[0], "unknown-effect"
+        else:
+            head = lane[0]
+            reason = "expired" if head.state in (_COMMITTED, _RETRY_WAIT) else head.state.value
+        return {
+            "lane": name,
+            "reason": reason,
+            "id": head.operation_id,
+            "effect": head.effect,
+            "attempt": head.attempt,
+            "error": head.error,
+            "waiting": len(lane) - (bool(lane) and lane[0] is head),
+        }
 
     # -- taking -----------------------------------------------------------------------------------
 

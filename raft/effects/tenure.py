@@ -430,6 +430,7 @@ class Tenure:
             "activation": seat.state.value,
             "token": token_json(token),
             "in_flight": seat.dispatcher.in_flight,
+            "blocked_lanes": seat.dispatcher.blocked_lanes(),
             "last_error": seat.last_error,
         }
 
