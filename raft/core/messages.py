@@ -1,6 +1,6 @@
 """The messages between nodes, as in the Raft thesis, figures 3.1 and 5.3, sections 3.10, 6.4 and 9.6.
 
-Times in messages are the *sender's* monotonic nanoseconds. They are only ever echoed back to the
+``sent_at`` times are the *sender's* monotonic nanoseconds. They are only ever echoed back to the
 node that wrote them and compared with its own clock, never with another node's.
 """
 
@@ -142,6 +142,27 @@ class StateDigest(NamedTuple):
         return 0
 
 
+class ClockQuery(NamedTuple):
+    """Asks for the receiver's wall clock. Handled by ``raft.node.cluster_time``, never by the core."""
+
+    sent_at: int
+
+    @property
+    def term(self) -> int:
+        return 0
+
+
+class ClockReading(NamedTuple):
+    sent_at: int
+    """``ClockQuery.sent_at``, echoed."""
+    time_ns: int | None
+    """Nanoseconds since the Unix epoch. The transport answers None for a peer whose version cannot be asked."""
+
+    @property
+    def term(self) -> int:
+        return 0
+
+
 Message = (
     PreVote
     | PreVoteResponse
@@ -155,4 +176,6 @@ Message = (
     | ReadIndex
     | ReadIndexResponse
     | StateDigest
+    | ClockQuery
+    | ClockReading
 )

@@ -18,10 +18,12 @@ import structlog
 from ..core.entry import Entry, Snapshot
 from ..core.errors import AcknowledgedLost
 from ..core.events import Effects, Event, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
+from ..core.messages import Message
 from ..core.step import Raft
 from ..ports import Clock, LogStore, Transport
 from .applier import Applier
 from .applying import Applying
+from .cluster_time import ClusterTime
 from .entries import EntryReading
 from .observers import LoopObserver
 from .requests import Reads, Transfers
@@ -56,6 +58,7 @@ class EffectsCarrier:
         self._applying = Applying(raft, applier, self, applied=self._apply, take=self._capture)
         self._held: deque[Send | ReadChunk] = deque()
         self._durable_sequence = 0
+        self.cluster_time = ClusterTime(raft, clock, self._send)
         self._cluster_ahead_ns = clock.time_ns() - clock.monotonic_ns()
 
     @property
@@ -137,6 +140,10 @@ class EffectsCarrier:
             self._tell_lost(lost)
         if effects.role_changes or effects.reads or effects.transfer or effects.configuration:
             self._tell(effects)
+
+    def _send(self, to: str, message: Message) -> None:
+        if self.transport is not None:
+            self.transport.send(to, message)
 
     def _release(self) -> None:
         """Send what was waiting for writes that have become durable."""

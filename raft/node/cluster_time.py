@@ -1,0 +1,165 @@
+"""Cluster time: what a leader stamps on entries, and the measure of deadlines, retries, horizons and retention.
+
+Every node polls the wall clocks of the other members. A leader starts at the time of its last entry, advances
+with its monotonic clock, and steps forward only to a time that a majority of the voters' clocks has reached.
+Clocks are kept as offsets from the local monotonic clock, so reading cluster time costs one addition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from statistics import median_low
+from typing import Any, NamedTuple
+
+import structlog
+
+from ..core.events import Role
+from ..core.messages import ClockQuery, ClockReading, Message
+from ..core.options import SECOND
+from ..core.quorum import VoteResult, quorum_value, vote_result
+from ..core.step import Raft
+from ..ports import Clock
+
+_LOG = structlog.get_logger("fencepost.node")
+
+POLL_NS = SECOND
+READING_LIFETIME_NS = 30 * SECOND
+"""Long enough for a failed leader's clock to break a tie between the survivors."""
+SKEW_MAX_NS = 5 * SECOND
+"""Clocks that differ by more raise the alarm."""
+SLEW = 100
+"""Cluster time that is ahead of the majority runs slower by one part in this many. Stopping it would stall retries."""
+
+
+class _Reading(NamedTuple):
+    taken_at: int
+    offset: int | None
+
+
+class _Survey(NamedTuple):
+    offsets: dict[str, int]
+    """By member."""
+    low: int
+    """What a majority's clocks are known to have reached."""
+    high: int
+    """What they may have reached, if the silent voters side with the latest clock."""
+    clocks: int
+    """How many voters' clocks were read."""
+
+
+class ClusterTime:
+    """One node's view of the cluster's clocks. Belongs to the node's loop."""
+
+    def __init__(self, raft: Raft, clock: Clock, send: Callable[[str, Message], None]) -> None:
+        self._raft = raft
+        self._clock = clock
+        self._send = send
+        self._readings: dict[str, _Reading] = {}
+        self._offset = self._own_offset()
+        self._floor_ns = 0
+        self._polled_at = clock.monotonic_ns()
+        self._skewed: list[str] = []
+        self._ahead = False
+        self.poll_at = 0
+        """When :meth:`poll` is due, monotonic nanoseconds."""
+        self.known = False
+        """A majority has been consulted in this term. Until then a leader stamps nothing."""
+        self.uncertainty_ns = 0
+        """How far this leader may lag real time, because the clocks it could read have disagreed since its election."""
+
+    def now_ns(self) -> int:
+        """Cluster time on a leader, nanoseconds since the Unix epoch. Never decreases within a term."""
+        return max(self._clock.monotonic_ns() + self._offset, self._floor_ns)
+
+    def role_changed(self, role: Role) -> None:
+        if role is Role.LEADER:
+            self._floor_ns = self._raft.log.last_time_ns
+            self._offset = self._floor_ns - self._clock.monotonic_ns()
+            self.known = False
+            self._advance()
+        if role is not Role.FOLLOWER:
+            self.poll_at = 0  # The readings then arrive with the votes, and add nothing to a failover.
+
+    def poll(self, now: int) -> None:
+        raft, survey = self._raft, self._survey()
+        if survey is not None:
+            self._log_alarms()
+            if raft.role is Role.LEADER and self._offset > survey.high + SECOND:
+                self._floor_ns = self.now_ns()
+                self._offset -= min(now - self._polled_at, 2 * POLL_NS) // SLEW
+        self._advance()
+        waiting = raft.role is Role.LEADER and not self.known
+        self._polled_at, self.poll_at = now, now + (raft.options.heartbeat_interval if waiting else POLL_NS)
+        for peer in raft.peers:
+            self._send(peer, ClockQuery(now))
+
+    def receive(self, source: str, message: ClockQuery | ClockReading) -> None:
+        if isinstance(message, ClockQuery):
+            self._send(source, ClockReading(message.sent_at, self._clock.time_ns()))
+            return
+        now, offset = self._clock.monotonic_ns(), None
+        if not 0 <= now - message.sent_at <= 2 * self._raft.options.election_timeout:
+            return
+        if message.time_ns is not None:
+            # The peer read its clock at some point of the round trip. Take the point that agrees best with
+            # the local clock, so that delay is never mistaken for skew.
+            offset = min(max(self._own_offset(), message.time_ns - now), message.time_ns - message.sent_at)
+        self._readings[source] = _Reading(now, offset)
+        self._advance()
+
+    def status(self) -> dict[str, Any]:
+        """``skew_s``: each member's clock minus the majority's. ``skewed``: the members beyond the limit.
+        ``ahead_s``: the lead of cluster time over the majority, where that exceeds the limit, else 0."""
+        survey = self._survey()
+        if survey is None:
+            return {"skew_s": {}, "skewed": [], "ahead_s": 0.0}
+        stamped_ns = self.now_ns() if self._raft.role is Role.LEADER else self._raft.log.last_time_ns
+        offset = stamped_ns - self._clock.monotonic_ns()
+        reference = min(max(offset, survey.low), survey.high)
+        skews = {name: each - reference for name, each in sorted(survey.offsets.items())}
+        return {
+            "skew_s": {name: round(skew / SECOND, 3) for name, skew in skews.items()},
+            "skewed": [name for name, skew in skews.items() if abs(skew) > SKEW_MAX_NS],
+            "ahead_s": round((offset - reference) / SECOND, 3) if offset - reference > SKEW_MAX_NS else 0.0,
+        }
+
+    def _own_offset(self) -> int:
+        return self._clock.time_ns() - self._clock.monotonic_ns()
+
+    def _survey(self) -> _Survey | None:
+        """None unless a majority has answered recently."""
+        configuration, oldest = self._raft.configuration, self._clock.monotonic_ns() - READING_LIFETIME_NS
+        members = configuration.members
+        heard = {name: each.offset for name, each in self._readings.items() if each.taken_at >= oldest}
+        heard[self._raft.node_id] = own = self._own_offset()
+        if not configuration.voters or vote_result(configuration, dict.fromkeys(heard, True)) is not VoteResult.WON:
+            return None
+        offsets = {name: offset for name, offset in heard.items() if offset is not None and name in members}
+        clocks = [offset for name, offset in offsets.items() if configuration.is_voter(name)] or [own]
+        # Peers of an older version side with the median of the others, or time would stop during an upgrade.
+        votes = dict.fromkeys(heard, median_low(clocks)) | offsets
+        low = quorum_value(configuration, dict.fromkeys(members, min(clocks)) | votes)
+        # The mirror image of low: the earliest time that a majority is known not to have passed.
+        latest = dict.fromkeys(members, max(clocks)) | offsets
+        high = -quorum_value(configuration, {name: -offset for name, offset in latest.items()})
+        return _Survey(offsets, low, high, len(clocks))
+
+    def _advance(self) -> None:
+        survey = self._survey() if self._raft.role is Role.LEADER else None
+        if survey is None or (self.known and survey.clocks == 1):
+            return  # A clock that no other can confirm is read once, at the election.
+        self._offset = max(self._offset, survey.low)
+        lag_ns = max(survey.high - self._offset, 0)
+        self.uncertainty_ns = min(self.uncertainty_ns, lag_ns) if self.known else lag_ns
+        self.known = True
+
+    def _log_alarms(self) -> None:
+        status = self.status()
+        skewed, ahead = status["skewed"], bool(status["ahead_s"])
+        if skewed and skewed != self._skewed:
+            _LOG.error("clock skew", nodes=skewed, skew_s=status["skew_s"], next_step="synchronise the clocks (NTP)")
+        elif self._skewed and not skewed:
+            _LOG.info("clock skew ended")
+        if ahead and not self._ahead:
+            _LOG.error("cluster time is ahead of the clocks", seconds=status["ahead_s"])
+        self._skewed, self._ahead = skewed, ahead
