@@ -20,8 +20,6 @@ import time
 from pathlib import Path
 from typing import Any
 
-import structlog
-
 from fencepost.cli.process import without_collections
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.raft.core.events import Persist
@@ -123,7 +121,7 @@ def main() -> None:
     parser.add_argument("directory", type=Path)
     parser.add_argument("--windowed", action="store_true", help="keep what a node keeps, and not all")
     arguments = parser.parse_args()
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+    logging.getLogger("fencepost").setLevel(logging.ERROR)
     print(json.dumps(recover(arguments.directory, NODES_WINDOW if arguments.windowed else ALL)))
 
 

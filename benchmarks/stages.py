@@ -18,8 +18,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-import structlog
-
 from fencepost.cli.payload import new_operation_id
 from fencepost.cli.process import settle_process
 from fencepost.raft.core.configuration import Configuration
@@ -174,7 +172,7 @@ def main() -> None:
     parser.add_argument("--batch", type=int, default=256)
     parser.add_argument("--rounds", type=int, default=200)
     arguments = parser.parse_args()
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+    logging.getLogger("fencepost").setLevel(logging.ERROR)
     with tempfile.TemporaryDirectory(prefix="fencepost-stages-") as directory:
         asyncio.run(run(arguments.batch, arguments.rounds, Path(directory)))
 

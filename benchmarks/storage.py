@@ -37,7 +37,6 @@ from threading import Thread
 from typing import Any, NamedTuple
 
 import msgpack
-import structlog
 
 from benchmarks import opening
 from benchmarks.opening import entries, open_directory
@@ -293,7 +292,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
     batches = [int(number) for number in arguments.batches.split(",")]
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+    logging.getLogger("fencepost").setLevel(logging.ERROR)
     with tempfile.TemporaryDirectory(prefix="fencepost-bench-", dir=arguments.directory) as home:
         report = {
             "machine": {"cores": os.cpu_count(), "platform": platform.platform(), "python": platform.python_version()},

@@ -10,13 +10,12 @@ from contextlib import AbstractContextManager, nullcontext
 from importlib import metadata
 from typing import TYPE_CHECKING, Any
 
-import structlog
-
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind, Snapshot
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
 from ..raft.effects.coordinator import EffectsCoordinator
+from ..raft.logs import get_logger
 from ..raft.node.applier import Applier
 from ..raft.node.command_log import CommandLog, Lines
 from ..raft.node.commands import CommandCalls
@@ -51,7 +50,7 @@ from .peer_addresses import PeerAddresses
 if TYPE_CHECKING:
     from ..transport.http_server import HttpServer
 
-_LOG = structlog.get_logger("fencepost")
+_LOG = get_logger("fencepost")
 
 DRAIN_TIMEOUT_S = 3.0
 """How long a planned stop waits for effects under way. After it their outcome is the fence's business."""

@@ -24,6 +24,7 @@ from ..raft.effects.activation import ActivationState
 from ..raft.effects.modes import FenceMode
 from ..raft.measures import Seconds
 from ..raft.ports import Clock
+from .logs import dropped_lines
 
 if TYPE_CHECKING:
     from ..raft.effects.coordinator import EffectsCoordinator
@@ -107,6 +108,7 @@ class NodeMetrics:
             ("submissions", "Commands applied under an id that was new.", measures.submitted),
             ("submissions_replayed", "Submissions that heard the answer of the first of their id.", service.replayed),
             ("submissions_reused", "Submissions refused: their id stands for another command.", service.reused),
+            ("log_lines_dropped", "Log lines dropped because stderr was not read in time.", dropped_lines()),
         ):
             yield _counter(name, text, {(): value})
 

@@ -23,12 +23,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import structlog
-
 from ..raft.core.configuration import Configuration, decode_configuration, encode_configuration
 from ..raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ..raft.core.errors import ConfigurationError, StorageError
 from ..raft.core.events import Persist
+from ..raft.logs import get_logger
 from .disk import Disk, RealDisk
 from .failures import corrupt_file, disk_failure
 from .formatting import IDENTITY, INSTANCES, RECOVERING, Identity
@@ -39,7 +38,7 @@ from .recovery import Recovered
 from .snapshots import FileSnapshotStore, check_log_follows
 from .statefiles import read_state, write_state
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 
 
 class Prospect(NamedTuple):

@@ -12,9 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import structlog
-
 from ..raft.core.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
+from ..raft.logs import get_logger
 from .chain import MANIFEST, Manifest, last_segment, write_manifest
 from .disk import Disk
 from .failures import corrupt_file, disk_failure
@@ -29,7 +28,7 @@ from .segments import (
 from .standing import EMPTY
 from .statefiles import decode_state, write_state
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 
 LOCK = "lock"
 IDENTITY = "identity"

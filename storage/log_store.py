@@ -15,11 +15,11 @@ from threading import Thread
 from typing import NamedTuple
 
 import msgpack
-import structlog
 
 from ..raft.core.entry import Entry
 from ..raft.core.errors import StorageError, StorageFull
 from ..raft.core.events import Persist
+from ..raft.logs import get_logger
 from .admission import Admission
 from .chain import Manifest, last_segment, remove_before, write_manifest
 from .disk import Disk
@@ -39,7 +39,7 @@ from .spare import Spare
 from .standing import Standing
 from .tail import LogTail
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 
 DRAIN_BYTES = 4 << 20
 """One record takes from the queue until its body is this long. Bounds how long one sync can take,

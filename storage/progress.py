@@ -6,9 +6,9 @@ import os
 import time
 from pathlib import Path
 
-import structlog
+from ..raft.logs import get_logger
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 
 PROGRESS_EVERY_S = 2.0
 """A recovery that takes longer says so often how far it is."""

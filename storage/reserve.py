@@ -14,15 +14,14 @@ from pathlib import Path
 from threading import Lock
 from typing import TypeVar
 
-import structlog
-
 from ..raft.core.errors import StorageFull
+from ..raft.logs import get_logger
 from .disk import Disk, write_fully
 from .failures import disk_failure, is_full
 from .segments import zeros_ahead
 from .statefiles import create_anew
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 _T = TypeVar("_T")
 
 RESERVE = "reserve"

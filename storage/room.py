@@ -7,14 +7,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-import structlog
-
 from ..raft.core.errors import StorageFull
+from ..raft.logs import get_logger
 from .disk import Disk
 from .reserve import Reserve
 from .spare import Spare
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 _T = TypeVar("_T")
 
 DEFAULT_LOW_BYTES = 512 << 20

@@ -15,10 +15,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import google_crc32c
-import structlog
 
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import NotFound, StorageError, StorageFull
+from ..raft.logs import get_logger
 from .disk import Disk
 from .failures import corrupt_file, disk_failure
 from .formatting import is_directory, names_in
@@ -28,7 +28,7 @@ from .segments import clear_temporaries
 from .snapshot_files import Draft, Owner, SnapshotFile, read_header, read_part, snapshot_place
 from .statefiles import TEMPORARY
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 
 KEPT = 2
 """How many stay unless more are asked for: the newest, and the one that peers may still be reading. It must not be

@@ -13,6 +13,8 @@ import hypothesis
 import pytest
 import structlog
 
+from fencepost.raft.logs import redirect
+
 ROOT = Path(__file__).resolve().parent.parent
 
 KEPT_VARIABLES = frozenset({"FENCEPOST_CONFORMANCE", "FENCEPOST_HISTORIES", "FENCEPOST_DATA", "FENCEPOST_CRASHSTATES"})
@@ -67,10 +69,10 @@ def asyncio_complaints() -> Iterator[list[str]]:
 
 @pytest.fixture(autouse=True)
 def logging_of_no_other_test() -> Iterator[None]:
-    """`node start` sets up logging for the whole process, and its loggers are then kept at first use: in
-    a test, whoever logs next would keep them, and tests that read log lines would see none."""
+    """Commands set up logging for the whole process; the next test must not inherit that."""
     yield
     structlog.reset_defaults()
+    redirect(None)
 
 
 @pytest.fixture(autouse=True, scope="module")
