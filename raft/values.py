@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import shlex
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
@@ -20,6 +22,10 @@ DEPTH_MAX = 512
 """Levels of nesting. A recursive function over a value may use one stack frame per level."""
 DIGITS_MAX = 4300
 """Digits of an integer (Python's own limit), and zeros after a decimal point."""
+
+UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufeff]")
+"""Controls, line breaks, direction overrides and surrogates. Unlike ``str.isprintable`` this allows the spaces and
+joiners that other scripts need, and does not depend on the Unicode version."""
 
 Path = tuple[str | int, ...]
 
@@ -80,6 +86,24 @@ def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
     return value
 
 
+def check_limits(data: bytes) -> None:
+    """Raise :class:`InvalidValue` for a JSON object or array that is too deep or has a number out of range.
+
+    Other bytes pass: a payload need not be JSON.
+    """
+    try:
+        _FAST_DECODER.decode(data)
+        if not _may_be_too_deep(data):
+            return
+    except (msgspec.ValidationError, RecursionError):
+        pass
+    except (ValueError, msgspec.DecodeError):
+        return
+    if data.lstrip().startswith((b"{", b"[")):
+        with suppress(NotJson):
+            parse(data)
+
+
 def json_or_text(data: bytes) -> Any:
     """Stored bytes for display: their value if they have one, else their text; None if empty. Never raises."""
     try:
@@ -125,13 +149,38 @@ def plain(source: Any) -> Any:
     Dataclasses and structs become dicts, sets sorted lists, enums their values, and bytes base64. ``Decimal``,
     ``UUID``, dates, times and all keys become strings.
     """
-    value, sets = plain_unsorted(source)
+    value, sets = _plain_unsorted(source)
     for members in sets:
         members.sort(key=lambda each: (0, each) if isinstance(each, int | float) else (1, encode(each)))
     return value
 
 
-def plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
+def rounded(data: bytes) -> bytes:
+    """Canonical JSON as earlier versions stored it, with every fraction passed through a float."""
+    return encode(json.loads(data))
+
+
+def equal_but_for_set_order(source: Any, stored: bytes) -> bool:
+    """Whether ``stored`` encodes ``source`` with its sets in any order, as earlier versions did."""
+    value, sets = _plain_unsorted(source)
+    unordered = set(map(id, sets))
+
+    def equal(ours: Any, theirs: Any) -> bool:
+        if isinstance(ours, dict) and isinstance(theirs, dict):
+            return ours.keys() == theirs.keys() and all(map(equal, ours.values(), map(theirs.get, ours)))
+        if not (isinstance(ours, list | tuple) and isinstance(theirs, list) and len(ours) == len(theirs)):
+            return encode(ours) == encode(theirs)
+        if id(ours) in unordered:
+            # Members may hold sets themselves, so they are paired by a key that no reordering changes.
+            ours, theirs = (
+                sorted(each, key=lambda one: (sorted(data := encode(one)), data)) for each in (ours, theirs)
+            )
+        return all(map(equal, ours, theirs))
+
+    return bool(sets) and equal(value, json_or_text(stored))
+
+
+def _plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
     """:func:`plain` with sets in iteration order, and the lists in it that came from sets, innermost first."""
     try:
         value = msgspec.to_builtins(source, str_keys=True, builtin_types=(ExactNumber, _Refused), enc_hook=_other)
@@ -141,6 +190,11 @@ def plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
         raise InvalidValue(str(error)) from None
     _check(value)
     return value, list(_sets(source, value, ()))
+
+
+def typed_decoder(type_: Any) -> msgspec.json.Decoder[Any]:
+    """A decoder into ``type_``. Where the type leaves a number open, it is parsed as by :func:`parse`."""
+    return msgspec.json.Decoder(type_, float_hook=_number)
 
 
 def as_decimal(number: float | Decimal) -> Decimal:

@@ -13,7 +13,7 @@ from ...raft.core.errors import CommandInvalid, ConfigurationError
 from ...raft.effects.handlers import EffectContext, Retryable
 from ...raft.effects.policy import RetryPolicy
 from ...raft.effects.resources.python import Handler
-from ...raft.outbox.codec import canonical_json
+from ...raft.values import InvalidValue, dumps, encode, plain, typed_decoder
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -43,8 +43,8 @@ class Effect(Generic[P, R]):
         self.timeout_s = timeout_s
         self._function = function
         try:
-            self._payloads = msgspec.json.Decoder(payload)
-            self._results = msgspec.json.Decoder(result)
+            self._payloads = typed_decoder(payload)
+            self._results = typed_decoder(result)
         except (TypeError, ValueError) as error:
             raise ConfigurationError(f"effect {name!r}: its types do not pass through JSON: {error}") from error
         self.__doc__ = function.__doc__ if function is not None else None
@@ -65,7 +65,7 @@ class Effect(Generic[P, R]):
         try:
             if isinstance(self.payload, type) and self.payload is not Any and not _is_typed_dict(self.payload):
                 _check_instance(self.payload, payload)
-            data = canonical_json(msgspec.to_builtins(payload, str_keys=True))
+            data = encode(plain(payload))
             self._payloads.decode(data)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise CommandInvalid(
@@ -100,7 +100,12 @@ class Effect(Generic[P, R]):
 
     def _typed(self, raw: Any) -> P:
         try:
-            payload: P = msgspec.convert(raw, self.payload, str_keys=True)
+            try:
+                payload: P = msgspec.convert(raw, self.payload, str_keys=True)
+            except msgspec.ValidationError:
+                if isinstance(raw, bytes):
+                    raise
+                payload = self._payloads.decode(dumps(raw))  # msgspec cannot convert an ExactNumber.
         except (msgspec.ValidationError, TypeError, ValueError) as error:
             # Submitted by another version of the program. Nothing was done, and a node of that version may do it.
             raise Retryable(f"its payload does not fit {_name_of(self.payload)} on this node: {error}") from error
@@ -137,8 +142,8 @@ def result_type_of(function: Callable[..., Any], effect: str) -> Any:
 def _plain(result: Any) -> Any:
     """As JSON has it. What cannot be said in JSON goes on as it is: the effect is done, and the resource says so."""
     try:
-        return msgspec.to_builtins(result, str_keys=True)
-    except (TypeError, ValueError):
+        return plain(result)
+    except InvalidValue:
         return result
 
 

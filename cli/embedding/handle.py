@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Generic, Protocol, TypeVar
 
-from ...raft.core.errors import CommandFailed, OutcomeUnknown, ResultLost
+from ...raft.core.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
 from ...raft.outbox.codec import Command
 from ...raft.ports import Answer, Wait
+from ...raft.values import equal_but_for_set_order, suggested
 from .effects import Effect
+from .loops import on_loop
 from .values import Committed
 
 R = TypeVar("R")
@@ -22,11 +24,14 @@ class Submitter(Protocol):
 
     async def submit(self, command: Command, wait: Wait, timeout_s: float | None) -> Answer: ...
 
+    async def stored_payload(self, operation_id: str) -> bytes: ...
+
 
 class Handle(Generic[R]):
     """One command. Forgetting it does not call the command back."""
 
-    def __init__(self, submitter: Submitter, command: Command, effect: Effect[Any, R]) -> None:
+    def __init__(self, submitter: Submitter, command: Command, effect: Effect[Any, R], payload: object = None) -> None:
+        self._payload = payload
         self._submitter = submitter
         self._command = command
         self._effect = effect
@@ -46,10 +51,21 @@ class Handle(Generic[R]):
         Raises :class:`OperationIdReused`; :class:`NoLeader`, :class:`Busy` and the like (certainly not committed);
         :class:`OutcomeUnknown`.
         """
-        await asyncio.wait([self._sending])
+        if not self._sending.done():
+            await on_loop(self._sending.get_loop(), asyncio.wait([self._sending]))
         if self._sending.cancelled():
             raise OutcomeUnknown(f"operation {self.operation_id} may have been committed: the node was closed")
-        answer = self._sending.result()
+        try:
+            answer = self._sending.result()
+        except OperationIdReused:
+            # Earlier versions stored sets in hash order. The first check fails if the object has changed since.
+            if not equal_but_for_set_order(self._payload, self._command.payload):
+                raise
+            stored = await self._submitter.stored_payload(self.operation_id)
+            if not equal_but_for_set_order(self._payload, stored):
+                raise
+            self._command = self._command._replace(payload=stored)
+            answer = await self._submitter.submit(self._command, Wait.COMMITTED, None)
         return Committed(answer.index, answer.term, answer.replayed)
 
     async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - covers tries on several nodes
@@ -63,7 +79,7 @@ class Handle(Generic[R]):
         if answer.code:
             raise CommandFailed(
                 f"operation {self.operation_id} is {answer.state}: {answer.detail}",
-                next_step=f"fencepost command show {self.operation_id} --history",
+                next_step=suggested("command show", self.operation_id, "--history"),
             )
         try:
             return self._effect.decode_result(answer.result)

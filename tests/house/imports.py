@@ -46,7 +46,16 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 
 # Directions inside the package. A module may always import from its own room.
 ROOMS = (
-    *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures", "raft.values", "raft.fsync"),
+    *(
+        "raft.core",
+        "raft.outbox",
+        "raft.node",
+        "raft.effects",
+        "raft.ports",
+        "raft.measures",
+        "raft.values",
+        "raft.fsync",
+    ),
     *("storage", "transport", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
@@ -101,7 +110,7 @@ def complaint(found: Import) -> str | None:
         return f"the core is pure and may use {', '.join(sorted(CORE_MAY_USE))}; not {found.imported}"
     if room == "raft.outbox" and library not in OUTBOX_MAY_USE:
         return f"the outbox is pure and may not use {found.imported}"
-    if room == "raft.values" and library not in OUTBOX_MAY_USE | {"decimal", "shlex"}:
+    if room == "raft.values" and library not in OUTBOX_MAY_USE | {"contextlib", "decimal", "re", "shlex"}:
         return f"the value model is pure and may not use {found.imported}"
     if library in ONLY_IN and ONLY_IN[library] != room:
         return f"{library} belongs to {ONLY_IN[library]}"
