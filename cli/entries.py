@@ -26,9 +26,9 @@ from ..raft.outbox.codec import (
     Retention,
     Tick,
     decode,
-    json_or_text,
 )
 from ..raft.outbox.transitions import Finding, Verdict
+from ..raft.values import json_or_text
 from .output import token_text
 from .settings import format_duration
 

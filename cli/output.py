@@ -27,8 +27,11 @@ from ..raft.core.errors import (
     TransferRefused,
     TransportError,
 )
+from ..raft.values import UNPRINTABLE, dumps
 
 API_VERSION = "fencepost/v1"
+PARTLY_COMMITTED = "partly committed"
+"""A note on an error that came after some of several requests were committed."""
 FORMATS = ("table", "json", "jsonl", "tsv")
 
 
@@ -85,13 +88,13 @@ class Renderer:
         it the document itself is the only row, shown upright. ``footer`` are lines under a table."""
         head = {"apiVersion": API_VERSION, "kind": kind}
         if self.format == "json":
-            self._out(json.dumps({**head, **body}, ensure_ascii=False, indent=2))
+            self._out(dumps({**head, **body}, indent=2))
             return
         found = list(body[rows]) if rows else [body]
         if self.format == "jsonl":
             kind_of_row = kind.removesuffix("List") if rows else kind
             for row in found:
-                self._out(json.dumps({"apiVersion": API_VERSION, "kind": kind_of_row, **row}, ensure_ascii=False))
+                self._out(dumps({"apiVersion": API_VERSION, "kind": kind_of_row, **row}))
             return
         if self.format == "tsv":
             self._out("\t".join(column.title.lower().replace(" ", "_") for column in columns))
@@ -111,7 +114,7 @@ class Renderer:
 
     def stream(self, kind: str, row: Mapping[str, Any]) -> None:
         """One document of an endless result: a JSON line."""
-        self._out(json.dumps({"apiVersion": API_VERSION, "kind": kind, **row}, ensure_ascii=False))
+        self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **row}))
 
     def stream_row(self, titles: Sequence[str] | None, cells: Sequence[Any]) -> None:
         """One row of an endless table; ``titles`` before the first. Columns are as wide as a guess."""
@@ -183,7 +186,7 @@ class Renderer:
         """An error: its code, whether anything was committed, what each place answered, what to type next."""
         if self.machine:
             body = {**error.as_dict(), "committed": committed(error), "exit_code": error.exit_code}
-            self._err(json.dumps({"apiVersion": API_VERSION, "kind": "Error", "error": body}, ensure_ascii=False))
+            self._err(dumps({"apiVersion": API_VERSION, "kind": "Error", "error": body}))
             return
         title = self.style(f"error {error.code}", "1;31", sys.stderr)
         self._err(f"{title}: {error.message}")
@@ -239,7 +242,9 @@ def committed(error: FencepostError) -> str:
     """``yes``, ``no`` or ``unknown``: whether what was asked for is in the log."""
     if isinstance(error, (CommandFailed, HalfDone, Unended)):
         return "yes"
-    return "unknown" if error.outcome is Outcome.UNKNOWN else "no"
+    if error.outcome is Outcome.UNKNOWN:
+        return "unknown"
+    return "yes" if PARTLY_COMMITTED in getattr(error, "__notes__", ()) else "no"
 
 
 def _about_a_command(error: FencepostError) -> bool:
@@ -255,16 +260,16 @@ def _text(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, (dict, list)):
-        return json.dumps(value, ensure_ascii=False)
+        value = dumps(value)
     # A database's message may have several lines, and a payload anything: a cell stays one line, and never
     # speaks to the terminal.
-    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in str(value))
+    return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], str(value))
 
 
 def _tsv(value: Any) -> str:
     if value is None:
         return ""
-    text = json.dumps(value, ensure_ascii=False) if isinstance(value, (dict, list, bool)) else str(value)
+    text = dumps(value) if isinstance(value, (dict, list, bool)) else str(value)
     return text.replace("\\", "\\\\").replace("\t", "\\t").replace("\n", "\\n").replace("\r", "\\r")
 
 

@@ -11,6 +11,8 @@ and still be refused in words by an older one.
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import reduce
+from operator import getitem
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,6 +34,7 @@ from ..raft.core.messages import (
     TimeoutNow,
 )
 from ..raft.ports import Answer, ProposeRequest, SubmitRequest
+from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
@@ -177,6 +180,37 @@ _BODIES: dict[int, Any] = {
 }
 # Plain integers as keys: hashing an IntEnum member goes through Python code, on every frame.
 _DECODE: dict[int, Any] = {int(t): msgspec.msgpack.Decoder(body).decode for t, body in _BODIES.items()}
+_decode_plain_reply = _DECODE[FrameType.REPLY]
+
+_LONG_NUMBERS = "long_numbers"
+"""msgpack has no integers beyond 64 bits and no exact decimals. A reply carries them as strings, which is what older
+clients show, and lists their paths under this key of its body."""
+
+
+def _numbers_as_strings(value: Any, path: Path, paths: list[Path]) -> Any:
+    if isinstance(value, ExactNumber) or (isinstance(value, int) and not -(1 << 63) <= value < 1 << 64):
+        paths.append(path)
+        return str(value)
+    if isinstance(value, dict | list | tuple):
+        value = dict(value) if isinstance(value, dict) else list(value)
+        for key in value if isinstance(value, dict) else range(len(value)):
+            value[key] = _numbers_as_strings(value[key], (*path, key), paths)
+    return value
+
+
+def _decode_reply(data: bytes) -> Reply:
+    reply: Reply = _decode_plain_reply(data)
+    if isinstance(reply.body, dict):
+        try:
+            for *parents, key in reply.body.pop(_LONG_NUMBERS, ()):
+                holder = reduce(getitem, parents, reply.body)
+                holder[key] = parse(holder[key])
+        except (LookupError, TypeError, ValueError) as error:
+            raise msgspec.DecodeError(f"invalid {_LONG_NUMBERS}: {error}") from error
+    return reply
+
+
+_DECODE[FrameType.REPLY] = _decode_reply
 _MESSAGE_FRAME: dict[type[Any], int] = {body: int(t) for body, t in _MESSAGE_TYPES.items()}
 MESSAGE_TYPES = frozenset(_MESSAGE_FRAME.values())
 """The frame types that carry a Raft message."""
@@ -230,7 +264,13 @@ def encode_call(request_id: int, method: str, parameters: dict[str, Any]) -> byt
 
 
 def encode_reply(request_id: int, body: Any) -> bytes:
-    return encode_frame(FrameType.REPLY, _encode(Reply(request_id, body)))
+    try:
+        data = _encode(Reply(request_id, body))
+    except (OverflowError, TypeError):
+        paths: list[Path] = []
+        body = _numbers_as_strings(body, (), paths)
+        data = _encode(Reply(request_id, {**body, _LONG_NUMBERS: paths} if isinstance(body, dict) else body))
+    return encode_frame(FrameType.REPLY, data)
 
 
 def encode_reply_error(request_id: int, error: FencepostError) -> bytes:
