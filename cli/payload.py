@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import os
+import re
 import shlex
 import time
 import uuid
-from collections import Counter
+from collections.abc import Callable
 from datetime import datetime
-from typing import Any, NoReturn
+from typing import Any, Protocol
 
-from ..raft.core.errors import CommandInvalid
-from ..raft.outbox.codec import canonical_json
+from ..raft.core.errors import CommandInvalid, OperationIdReused
+from ..raft.outbox.codec import Command
+from ..raft.ports import Answer, Wait
+from ..raft.values import InvalidValue, NotJson, encode, parse, rounded
 from .settings import parse_duration
 
 
@@ -30,26 +32,55 @@ def quoted(operation_id: str) -> str:
 
 
 def parse_json(text: str) -> Any:
-    """JSON, strictly: no NaN, no key twice. Raises :class:`CommandInvalid`; nothing was sent."""
+    """Parse a submitter's JSON; a duplicate key is an error. Raises :class:`CommandInvalid`."""
     try:
-        return json.loads(text, parse_constant=_refuse_constant, object_pairs_hook=_object)
-    except json.JSONDecodeError as error:
-        where = f"line {error.lineno}, column {error.colno}" if "\n" in text.strip() else f"column {error.colno}"
-        raise CommandInvalid(f"the payload is not JSON: {error.msg} at {where}; nothing was committed") from error
-    except RecursionError as error:
-        raise CommandInvalid("the payload is nested too deeply; nothing was committed") from error
-    except ValueError as error:
-        raise CommandInvalid(f"the payload is not JSON: {error}; nothing was committed") from error
+        return parse(text, unique_keys=True)
+    except NotJson as error:
+        raise CommandInvalid(f"the payload is {error}; nothing was committed", next_step=_format_hint(text)) from error
+    except InvalidValue as error:
+        raise CommandInvalid(f"invalid payload: {error}; nothing was committed") from error
 
 
-def canonical(value: Any) -> bytes:
-    """The canonical bytes of a payload. Raises :class:`CommandInvalid`."""
-    try:
-        return canonical_json(value)
-    except UnicodeEncodeError as error:
-        raise CommandInvalid("the payload has a lone surrogate, no valid text; nothing was committed") from error
-    except ValueError as error:
-        raise CommandInvalid(f"the payload cannot be encoded: {error}; nothing was committed") from error
+def _format_hint(text: str) -> str:
+    if re.match(r"\s*+\{[^\r\n]*\} *[\r\n]+\{", text):
+        return "this looks like JSON lines: add --bulk to submit one command per line"
+    if re.match(r"[^{[\r\n,;\t]*+[,;\t][^\r\n]*+[\r\n]+\S", text):
+        return "this looks like CSV: add --bulk to submit one command per row"
+    return ""
+
+
+canonical = encode
+
+
+class Submitter(Protocol):
+    """The part of the client that submits."""
+
+    async def submit(self, command: Command, *, wait: Wait = ..., timeout_s: float | None = ...) -> Answer: ...
+
+
+class ReplayingRounded:
+    """A submitter that recognises a command which an earlier version stored with its long decimals rounded.
+
+    The log does not say whether a stored number was rounded or written that way, so each such replay is reported.
+    """
+
+    def __init__(self, client: Submitter, warn: Callable[[str], None]) -> None:
+        self._client = client
+        self._warn = warn
+
+    async def submit(self, command: Command, *, wait: Wait = Wait.DONE, timeout_s: float | None = None) -> Answer:
+        try:
+            return await self._client.submit(command, wait=wait, timeout_s=timeout_s)
+        except OperationIdReused:
+            earlier = command._replace(payload=rounded(command.payload))
+            if earlier == command:
+                raise
+        answer = await self._client.submit(earlier, wait=wait, timeout_s=timeout_s)
+        self._warn(
+            f"{command.operation_id} is stored with its long decimals rounded, as earlier versions did; "
+            "this answer is for the rounded values"
+        )
+        return answer
 
 
 def parse_time(text: str, now_ns: int) -> int:
@@ -63,15 +94,3 @@ def parse_time(text: str, now_ns: int) -> int:
     if moment.tzinfo is None:
         raise ValueError(f"{text!r} has no zone; write {text}Z for UTC, or {text}+01:00")
     return int(moment.timestamp()) * 1_000_000_000 + moment.microsecond * 1000
-
-
-def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not a JSON number")
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
-        twice = next(key for key, times in Counter(key for key, _ in pairs).items() if times > 1)
-        raise ValueError(f"key {twice!r} stands twice in one object")
-    return found

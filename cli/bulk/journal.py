@@ -8,13 +8,16 @@ known, without a sync of its own.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.fsync import fsync
 from ...raft.outbox.codec import Command, digest
 
 _HEAD = {"fencepost": "bulk-journal", "version": 1}
@@ -27,7 +30,9 @@ class Journal:
     changed since is submitted again and its conflict is seen.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, warn: Callable[[str], None]) -> None:
+        self._warn = warn
+        self._writable = True
         self._path = path
         self._known: dict[tuple[str, str], str] = {}
         self._fd = -1
@@ -39,6 +44,9 @@ class Journal:
             data = self._path.read_bytes()
         except OSError as error:
             self._close()
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                self._stop_writing(error)
+                return self
             locked = isinstance(error, BlockingIOError)
             reason = "another submission uses it" if locked else error.strerror or str(error)
             raise ConfigurationError(f"--resume-file {self._path}: {reason}; nothing was sent") from error
@@ -52,7 +60,11 @@ class Journal:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        os.fsync(self._fd)
+        try:
+            if self._writable:
+                fsync(self._fd)
+        except OSError as failure:
+            self._stop_writing(failure)
         self._close()
 
     def fate(self, command: Command) -> str | None:
@@ -93,8 +105,16 @@ class Journal:
 
     def _append(self, entry: dict[str, object]) -> None:
         data = json.dumps(entry).encode() + b"\n"
-        while data:
-            data = data[os.write(self._fd, data) :]
+        try:
+            while data and self._writable:
+                data = data[os.write(self._fd, data) :]
+        except OSError as error:
+            self._stop_writing(error)
+
+    def _stop_writing(self, error: OSError) -> None:
+        """Permanently: a line appended after a partial one would corrupt the file."""
+        self._writable = False
+        self._warn(f"--resume-file {self._path}: {error.strerror}; continuing without it, and a rerun is still safe")
 
     def _close(self) -> None:
         if self._fd >= 0:

@@ -7,10 +7,11 @@ import os
 import stat
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from typing import IO
 
 from ..output import Renderer
+from .formats import records
 from .run import Fate, Summary
 
 _REFRESH_S = 0.1
@@ -19,13 +20,13 @@ LINE_EVERY_S = 2.0
 
 @asynccontextmanager
 async def progress_display(
-    render: Renderer, summary: Summary, stream: IO[bytes], *, line_every_s: float = LINE_EVERY_S
+    render: Renderer, summary: Summary, stream: IO[bytes], id_field: str = "id", *, line_every_s: float = LINE_EVERY_S
 ) -> AsyncIterator[None]:
     """Show ``summary`` as it grows, on stderr, until the block ends. Silent with ``-q``."""
     if render.quiet:
         yield
         return
-    total = _lines_in(stream)
+    total = _count(stream, id_field)
     if sys.stderr.isatty() and not render.machine:
         task = asyncio.create_task(_on_terminal(render, summary, total))
     else:
@@ -74,14 +75,21 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
             progress.update(bar, completed=ended(summary), description=text(summary), refresh=True)
 
 
-def _lines_in(stream: IO[bytes]) -> int | None:
-    """How many lines a regular file has that are not empty; None for a pipe."""
+def _count(stream: IO[bytes], id_field: str) -> int | None:
+    """The number of records in a regular file; None for a pipe, or if the file has an unreadable or oversized one."""
     try:
         if not stat.S_ISREG(os.fstat(stream.fileno()).st_mode):
             return None
         start = stream.tell()
-        found = sum(1 for line in stream if line.strip())
-        stream.seek(start)
     except (OSError, ValueError):
         return None
+    found = 0
+    try:
+        with closing(records(stream, id_field)) as read:
+            for _, record in read:
+                if not isinstance(record, str):
+                    return None
+                found += 1
+    finally:
+        stream.seek(start)
     return found

@@ -1,16 +1,18 @@
-"""JSON lines as commands: which field is the id, the lane, the payload."""
+"""Records as commands: which field is the id, the lane, the payload."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from dataclasses import dataclass
-from typing import IO, Any
+from typing import Any
 
 from ...raft.core.errors import CommandInvalid, FencepostError
 from ...raft.outbox.codec import Command, check_command
-from ..payload import canonical, parse_json
+from ...raft.values import encode, shown
+from ..payload import parse_json
+from .formats import Record
 
 _READ_AHEAD = 1024
 _MISSING = object()
@@ -44,21 +46,23 @@ class Fields:
     lane_required: bool = False
 
 
-def parse_row(line: int, raw: bytes, resource: str, effect: str, fields: Fields) -> Row | Refusal:
+def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str, fields: Fields) -> Row | Refusal:
     """One line as a command of ``resource`` and ``effect``, or why not."""
+    if isinstance(text, CommandInvalid):
+        return Refusal(line, "", text)
     operation_id = ""
     try:
         try:
-            text = raw.decode("utf-8")
-        except UnicodeDecodeError as error:
-            raise CommandInvalid(f"not UTF-8: byte {error.start}") from error
-        value = parse_json(text.lstrip("\ufeff").strip())
+            text.encode()
+        except UnicodeEncodeError as error:
+            raise CommandInvalid(f"not UTF-8 at character {error.start + 1}; save the file as UTF-8") from error
+        value = parse_json(text)
         operation_id = _name(value, fields.operation_id, "id")
         lane = _lane(value, fields)
         payload = value if not fields.payload else find(value, fields.payload)
         if payload is _MISSING:
             raise CommandInvalid(f"the line has no {fields.payload!r}, where --payload-field looks for the payload")
-        command = Command(operation_id, resource, effect, lane, canonical(payload))
+        command = Command(operation_id, resource, effect, lane, encode(payload))
         check_command(command)
     except CommandInvalid as error:
         return Refusal(line, operation_id, error)
@@ -66,15 +70,19 @@ def parse_row(line: int, raw: bytes, resource: str, effect: str, fields: Fields)
 
 
 def find(value: Any, path: str) -> Any:
-    """What stands at a dotted path, or a marker that equals nothing else."""
-    for part in path.split("."):
-        if isinstance(value, dict) and part in value:
-            value = value[part]
-        elif isinstance(value, list) and part.isascii() and part.isdigit() and int(part) < len(value):
-            value = value[int(part)]
+    """The value at a dotted path, or ``_MISSING``. A key may contain dots itself; the nested reading comes first."""
+    parts = path.split(".")
+    for count in range(1, len(parts) + 1):
+        key = ".".join(parts[:count])
+        if isinstance(value, dict) and key in value:
+            found = value[key]
+        elif isinstance(value, list) and key.isascii() and key.isdigit() and int(key) < len(value):
+            found = value[int(key)]
         else:
-            return _MISSING
-    return value
+            continue
+        if count == len(parts) or (found := find(found, path[len(key) + 1 :])) is not _MISSING:
+            return found
+    return _MISSING
 
 
 def _name(value: Any, path: str, what: str) -> str:
@@ -82,7 +90,7 @@ def _name(value: Any, path: str, what: str) -> str:
     if found is _MISSING or found is None or found == "":
         raise CommandInvalid(f"the line has no {path!r}, where --{what}-field looks for the {what}")
     if isinstance(found, bool) or not isinstance(found, (str, int)):
-        raise CommandInvalid(f"the {what} at {path} is {type(found).__name__}, not a text")
+        raise CommandInvalid(f"the {what} at {path} is {shown(found)}, not a string or an integer")
     return str(found)
 
 
@@ -97,39 +105,40 @@ def _lane(value: Any, fields: Fields) -> str:
     return _name(value, fields.lane, "lane")
 
 
-async def lines_of(stream: IO[bytes]) -> AsyncGenerator[tuple[int, bytes], None]:
-    """Lines with their numbers, empty ones left out.
+async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:
+    """Iterate without blocking the loop.
 
     A daemon thread reads, because a pipe may be silent for ever and must hold up neither the loop
-    nor the end of the program. It reads ahead by a bounded number of lines. Raises OSError.
+    nor the end of the program. It reads ahead by a bounded number and size of records.
     """
     loop = asyncio.get_running_loop()
-    queue: asyncio.Queue[tuple[int, bytes] | OSError | None] = asyncio.Queue()
+    queue: asyncio.Queue[Record | Exception | None] = asyncio.Queue()
     room = threading.Semaphore(_READ_AHEAD)
 
-    def hand_over(item: tuple[int, bytes] | OSError | None) -> bool:
+    def hand_over(item: Record | Exception | None) -> bool:
         try:
             loop.call_soon_threadsafe(queue.put_nowait, item)
         except RuntimeError:  # the loop has ended: nobody listens
             return False
         return True
 
+    def weight(record: Record) -> int:
+        return min(_READ_AHEAD, 1 + len(str(record[1])) // 65536)
+
     def read() -> None:
         try:
-            for number, line in enumerate(stream, start=1):
-                if line.strip():
+            for record in records:
+                for _ in range(weight(record)):
                     room.acquire()
-                    if not hand_over((number, line)):
-                        return
-        except OSError as error:
+                if not hand_over(record):
+                    return
+        except Exception as error:  # Raised in the loop, unless the run has stopped and closed the stream.
             hand_over(error)
-        except ValueError:  # closed under us, when the run was stopped
-            return
         hand_over(None)
 
     threading.Thread(target=read, name="bulk-input", daemon=True).start()
     while (item := await queue.get()) is not None:
-        if isinstance(item, OSError):
+        if isinstance(item, Exception):
             raise item
-        room.release()
+        room.release(weight(item))
         yield item

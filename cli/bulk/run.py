@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
 from ...raft.core.errors import (
     CommandFailed,
@@ -25,6 +25,7 @@ from ...raft.core.errors import (
 from ...raft.outbox.codec import Command
 from ...raft.outbox.operation import TERMINAL
 from ...raft.ports import Answer, Wait
+from ..payload import Submitter
 from .journal import Journal
 from .rows import Refusal, Row
 
@@ -49,12 +50,6 @@ class Fate(StrEnum):
 
 FINAL = frozenset({Fate.DONE, Fate.REPLAYED, Fate.FAILED})
 """What the journal remembers: these will answer the same for ever."""
-
-
-class Submitter(Protocol):
-    """The part of the client that this needs."""
-
-    async def submit(self, command: Command, *, wait: Wait = ..., timeout_s: float | None = ...) -> Answer: ...
 
 
 @dataclass(slots=True)

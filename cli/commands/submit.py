@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import sys
+import shlex
 import time
 from contextlib import ExitStack, aclosing
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...raft.core.errors import CommandFailed, FencepostError, OutcomeUnknown
-from ...raft.outbox.codec import Command, check_command, json_or_text
+from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Answer, Wait
-from ..app import FencepostCommand, Session, UsageProblem, current_session, read_text, run_async
+from ...raft.values import encode, json_or_text, suggested
+from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
+from ..bulk.formats import records
 from ..bulk.journal import Journal
 from ..bulk.progress import progress_display
-from ..bulk.rows import Fields, lines_of, parse_row
+from ..bulk.rows import Fields, parse_row, read_ahead
 from ..bulk.run import BulkRun, Fate, Summary
+from ..input_files import open_source, read_payload, stdin_has_input
 from ..output import Column, Unended
-from ..payload import canonical, new_operation_id, parse_json, parse_time, quoted
+from ..payload import ReplayingRounded, new_operation_id, parse_json, parse_time
+from ..unknown_names import confirm_at_terminal, warning_if_unknown
 
 if TYPE_CHECKING:
     from ...transport.client import Client
@@ -36,7 +40,8 @@ HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for 
 The operation id is printed to stderr before anything is sent. Submitting again with the same id and payload is
 always safe: it joins the running command or answers with the stored result (replayed).
 
-With --bulk the payload argument is a file of JSON lines ("@FILE" or "-"), one command a line. Lines of one lane are
+Files may be UTF-8, UTF-16 or UTF-32, and compressed with gzip. With --bulk the payload argument ("@FILE" or "-") holds
+many commands: JSON lines, a JSON array of objects, or CSV with a header (all values are strings). Lines of one lane are
 executed in the order of the file, also over retries and failovers. Malformed lines are reported and counted as
 refused; the others go on. When the cluster stays away for --timeout, the run stops. It can be repeated as it is.
 
@@ -64,7 +69,7 @@ bulk run the first that applies: 5, 3 or 4, 6, 8, 2."""
     "--wait", type=click.Choice(["accepted", "committed", "done"]), default="done", show_default=True,
     envvar="FENCEPOST_WAIT", help="How long to wait.",
 )  # fmt: skip
-@click.option("--bulk", is_flag=True, help="Many commands from JSON lines.")
+@click.option("--bulk", is_flag=True, help="Many commands from JSON lines, a JSON array or CSV.")
 @click.option("--id-field", metavar="PATH", default="id", show_default=True, help="Bulk: dotted path of the id.")
 @click.option("--lane-field", metavar="PATH", default="", help="Bulk: dotted path of the lane. Default: no lane.")
 @click.option("--payload-field", metavar="PATH", default="", help="Bulk: the payload. Default: the whole line.")
@@ -99,13 +104,20 @@ def submit(ctx: click.Context, /, resource: str, effect: str, payload: str, bulk
     if bulk:
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads JSON lines: give @FILE, or - for stdin; nothing was sent")
+        confirm_at_terminal(session, resource, effect)
         code = run_async(lambda: _submit_bulk(session, resource, effect, payload, wait, options))
         ctx.exit(code)
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = [_time_of(name, options[name]) for name in ("not_before", "deadline")]
-    data = canonical(parse_json(read_text(payload)))
+    if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():
+        # Left unread: it may belong to a shell loop around this command.
+        session.render.warning(
+            "standard input is ignored and the payload is {}; pass - to read it, or '{}' if intended"
+        )
+    data = encode(parse_json(read_payload(payload)))
     command = Command(operation_id, resource, effect, options["lane"], data, *times)
     check_command(command)
+    confirm_at_terminal(session, resource, effect)
     run_async(lambda: _submit_one(session, command, wait))
 
 
@@ -123,21 +135,24 @@ async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
     render = session.render
     identity = command.operation_id
     render.notice(f"operation id {identity}", kind="OperationId", id=identity)
+    cancel = suggested("command cancel", identity)
+    names = warning_if_unknown(session, command.resource, command.effect, cancel, linger=wait is not Wait.DONE)
     try:
-        async with session.client() as client:
+        async with session.client() as client, names:
+            submitter = ReplayingRounded(client, render.warning)
             try:
-                answer = await client.submit(command, wait=wait, timeout_s=session.settings.timeout_s(30.0))
+                answer = await submitter.submit(command, wait=wait, timeout_s=session.settings.timeout_s(30.0))
             except OutcomeUnknown as error:
                 raise await _as_far_as_known(client, command, error) from error
     except asyncio.CancelledError:
-        ask = f"fencepost command show {quoted(identity)}"
+        ask = suggested("command show", identity)
         render.warning(f"interrupted: whether {identity} was committed is unknown; {ask}")
         raise
     render.show("Submission", describe(command, answer, wait), _COLUMNS)
     if answer.code:
         raise CommandFailed(
             f"{identity} was committed and is {answer.state}: {answer.detail or 'no reason given'}",
-            next_step=f"fencepost command show {quoted(identity)} --history",
+            next_step=suggested("command show", identity, "--history"),
         )
 
 
@@ -221,17 +236,23 @@ async def _submit_bulk(
             render.warning(f"line {line}{name}: {fate.value.replace('_', ' ')}: {error.code}: {error.message}")
 
     with ExitStack() as stack:
-        stream = _open(source, stack)
+        stream = open_source(source, stack)
         file = options["resume_file"]
-        journal = stack.enter_context(Journal(file)) if file is not None else None
-        async with session.client() as client:
+        journal = stack.enter_context(Journal(file, render.warning)) if file is not None else None
+        cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
+        names = warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
+        async with session.client() as client, names:
             run = BulkRun(
-                client, wait=wait, window=options["window"], timeout_s=session.settings.timeout_s(30.0),
-                stop_on_error=options["stop_on_error"], journal=journal, on_problem=on_problem,
+                ReplayingRounded(client, render.warning), wait=wait, window=options["window"],
+                timeout_s=session.settings.timeout_s(30.0), stop_on_error=options["stop_on_error"], journal=journal,
+                on_problem=on_problem,
             )  # fmt: skip
             try:
-                async with progress_display(render, run.summary, stream), aclosing(lines_of(stream)) as lines:
-                    await run.run(parse_row(at, raw, resource, effect, fields) async for at, raw in lines)
+                async with (
+                    progress_display(render, run.summary, stream, fields.operation_id),
+                    aclosing(read_ahead(records(stream, fields.operation_id))) as lines,
+                ):
+                    await run.run(parse_row(at, text, resource, effect, fields) async for at, text in lines)
             finally:
                 # Interrupted or not, what is known is said.
                 if shown > PROBLEMS_SHOWN and not render.machine:
@@ -240,20 +261,6 @@ async def _submit_bulk(
                 run.summary.longest_reroute_s = client.reroutes.longest_s
                 _show_summary(session, run.summary)
     return run.summary.exit_code
-
-
-def _open(source: str, stack: ExitStack) -> IO[bytes]:
-    if source == "-":
-        try:
-            # A reader of its own: the thread that reads may hold its lock when the interpreter ends, which for
-            # sys.stdin is fatal. Never closed, for the same reason.
-            return open(sys.stdin.fileno(), "rb", closefd=False)
-        except (OSError, ValueError):  # not a real stream
-            return sys.stdin.buffer
-    try:
-        return stack.enter_context(open(source[1:], "rb"))
-    except OSError as error:
-        raise UsageProblem(f"cannot read {source[1:]}: {error.strerror or error}; nothing was sent") from error
 
 
 def _show_summary(session: Session, summary: Summary) -> None:

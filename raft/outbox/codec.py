@@ -13,6 +13,7 @@ import msgspec
 
 from ..core.errors import CommandInvalid, UnknownEntry
 from ..core.token import FencingToken
+from ..values import UNPRINTABLE, InvalidValue, check_limits
 from ..values import encode as encode_value
 from ..values import json_or_text as json_or_text
 
@@ -245,12 +246,23 @@ def decode_submission(data: bytes) -> Command:
         command: Command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
     except msgspec.DecodeError as error:
         raise CommandInvalid(f"submission cannot be decoded: {error}") from error
-    check_command(command)
+    # The leader does not parse payloads: an invalid one that a client lets through fails at its resource.
+    _check_sizes(command)
     return command
 
 
 def check_command(command: Command) -> None:
-    """Raise :class:`CommandInvalid` unless every name and size is within its limit (bytes of UTF-8)."""
+    """Raise :class:`CommandInvalid` unless the names, sizes (bytes of UTF-8) and payload are within their limits."""
+    _check_sizes(command)
+    try:
+        check_limits(bytes(command.payload))
+    except InvalidValue as error:
+        raise CommandInvalid(f"invalid payload: {error}") from error
+    except TypeError:
+        raise CommandInvalid(f"the payload is {type(command.payload).__name__}, not bytes") from None
+
+
+def _check_sizes(command: Command) -> None:
     _check_name("operation id", command.operation_id, OPERATION_ID_BYTES_MAX, required=True)
     _check_name("resource", command.resource, NAME_BYTES_MAX, required=True)
     _check_name("effect", command.effect, NAME_BYTES_MAX, required=True)
@@ -278,7 +290,7 @@ def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
         raise CommandInvalid(f"{what} is empty")
     # First: what can be printed can be encoded, and a lone surrogate (bytes of a command line that
     # are no text) can be neither.
-    if not value.isprintable():
+    if not value.isprintable() and UNPRINTABLE.search(value):
         raise CommandInvalid(f"{what} {value[:limit]!r} has characters that cannot be printed")
     # Most names are short: four bytes a character bound them from above.
     if len(value) * 4 > limit and len(value.encode()) > limit:

@@ -1,0 +1,95 @@
+"""Payload files and standard input as text: gzip or plain, in any Unicode encoding, and never read without a bound."""
+
+from __future__ import annotations
+
+import fcntl
+import gzip
+import io
+import os
+import select
+import stat
+import sys
+import termios
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import IO, Any
+
+from ..raft.core.errors import CommandInvalid
+from ..raft.values import text_encoding
+from .app import UsageProblem
+
+RECORD_CHARACTERS_MAX = 16 << 20
+"""Of one payload file or bulk record. Above the payload limit, as spaces, escapes and other fields count here."""
+TOO_LONG = f"longer than the limit of {RECORD_CHARACTERS_MAX} characters"
+
+_OTHER_FORMATS = {
+    b"PK\x03\x04": "a ZIP archive or a spreadsheet",
+    b"\xd0\xcf\x11\xe0": "an Excel workbook",
+    b"\x28\xb5\x2f\xfd": "compressed with zstd",
+    b"\xfd7zX": "compressed with xz",
+    b"BZh": "compressed with bzip2",
+    b"PAR1\x15": "a Parquet file",
+}
+
+
+def open_source(source: str, stack: ExitStack) -> IO[bytes]:
+    """Open ``-`` or ``@FILE``. Raises :class:`UsageProblem`."""
+    if source == "-":
+        try:
+            # A separate reader that is never closed: a thread may hold its lock when the interpreter exits, which
+            # for sys.stdin is fatal.
+            return open(sys.stdin.fileno(), "rb", closefd=False)
+        except (OSError, ValueError):  # not a real stream
+            return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]
+    try:
+        return stack.enter_context(open(source[1:], "rb"))
+    except OSError as error:
+        raise UsageProblem(f"cannot read {source[1:]}: {error.strerror or error}; nothing was sent") from error
+
+
+@contextmanager
+def as_text(stream: Any, *, errors: str = "strict") -> Iterator[IO[str]]:
+    """Decode a buffered stream and leave it open. A failure to read it is raised as :class:`CommandInvalid`."""
+    try:
+        with ExitStack() as stack:
+            if stream.peek(2).startswith(b"\x1f\x8b"):
+                stream = stack.enter_context(gzip.GzipFile(fileobj=stream, mode="rb"))
+            head = stream.peek(8)
+            for magic, name in _OTHER_FORMATS.items():
+                if head.startswith(magic):
+                    raise CommandInvalid(f"the input is {name}; unpack or export it first")
+            text = io.TextIOWrapper(stream, text_encoding(head), errors, newline="")
+            try:
+                yield text
+            finally:
+                with suppress(ValueError):  # already closed
+                    text.detach()
+    except UnicodeDecodeError as error:
+        raise CommandInvalid(f"the input is not {error.encoding.upper()} text; save it as UTF-8") from error
+    except (OSError, EOFError, zlib.error) as error:
+        raise CommandInvalid(f"the input cannot be read to its end: {error}") from error
+
+
+def read_payload(source: str) -> str:
+    """``-`` is stdin, ``@FILE`` a file, anything else the text itself."""
+    if source != "-" and not source.startswith("@"):
+        return source.removeprefix("\ufeff")
+    with ExitStack() as stack, as_text(open_source(source, stack)) as file:
+        text = file.read(RECORD_CHARACTERS_MAX + 1)
+    if len(text) > RECORD_CHARACTERS_MAX:
+        raise CommandInvalid(f"the payload is {TOO_LONG}", next_step="for a file of many commands, add --bulk")
+    return text
+
+
+def stdin_has_input() -> bool:
+    """Whether stdin is redirected and has data, or is a pipe that may still get some. Reads nothing."""
+    try:
+        descriptor = sys.stdin.fileno()
+        if os.isatty(descriptor):
+            return False
+        if stat.S_ISFIFO(os.fstat(descriptor).st_mode) and not select.select([descriptor], [], [], 0)[0]:
+            return True
+        return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
+    except (OSError, ValueError, AttributeError):  # /dev/null, or closed
+        return False

@@ -1,0 +1,84 @@
+"""Telling a submitter that the leader does not define a resource or effect.
+
+Such a command is committed and waits, because a deployment may be about to define the name. Usually it is a typo.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from ..raft.core.errors import FencepostError
+from .app import Session, UsageProblem, run_async
+from .settings import did_you_mean
+
+if TYPE_CHECKING:
+    from ..transport.client import Client
+
+_LOOKUP_S = 2.0
+"""The longest that the check delays a submission or its exit."""
+
+
+def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
+    """If a person can answer, ask before an unknown name is committed. Raises :class:`UsageProblem` unless yes."""
+    if session.render.machine or not _interactive():
+        return
+
+    async def look() -> str:
+        async with session.client() as client:
+            return await _problem(client, resource, effect, _LOOKUP_S)
+
+    if problem := run_async(look):
+        sys.stderr.write(f"{problem}\nSubmit anyway, to wait until it is defined? [y/N] ")
+        sys.stderr.flush()
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            raise UsageProblem("not confirmed; nothing was sent")
+
+
+@asynccontextmanager
+async def warning_if_unknown(
+    session: Session, resource: str, effect: str, cancel: str, *, linger: bool
+) -> AsyncIterator[None]:
+    """Check the names while the block submits. ``linger``: the block does not wait for execution, so may end first."""
+
+    async def warn() -> None:
+        if problem := await _problem(client, resource, effect, None):
+            session.render.warning(problem)
+            session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
+
+    async with session.client() as client:
+        task = asyncio.create_task(warn())
+        try:
+            yield
+            if linger:
+                await asyncio.wait([task], timeout=_LOOKUP_S)
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+
+async def _problem(client: Client, resource: str, effect: str, timeout_s: float | None) -> str:
+    try:
+        resources = (await client.call("status", {}, leader=True, timeout_s=timeout_s))["resources"]
+    except FencepostError:
+        return ""  # The submission reports an unreachable cluster.
+    if resource not in resources:
+        return f"the leader has no resource {resource!r}{_hint(resource, list(resources))}"
+    effects = resources[resource].get("effects", [effect])  # Older nodes do not list them.
+    return "" if effect in effects else f"resource {resource!r} has no effect {effect!r}{_hint(effect, effects)}"
+
+
+def _hint(name: str, known: list[str]) -> str:
+    return did_you_mean(name, known) or f" (it has {', '.join(known) or 'none'})"
+
+
+def _interactive() -> bool:
+    """A background job would be stopped by reading from the terminal."""
+    try:
+        return sys.stderr.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except (OSError, ValueError, AttributeError):
+        return sys.stdin is not None and sys.stdin.isatty()  # not the controlling terminal
