@@ -21,6 +21,8 @@ from ..raft.core.errors import FencepostError, FrameInvalid, Outcome, TransportE
 from ..raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
+    ClockQuery,
+    ClockReading,
     InstallSnapshot,
     InstallSnapshotResponse,
     Message,
@@ -60,6 +62,8 @@ class FrameType(IntEnum):
     READ_INDEX_RESPONSE = 26
     STATE_DIGEST = 27
     """Sent only to a peer that said in the handshake that it takes them."""
+    CLOCK_QUERY = 28
+    CLOCK_READING = 29
     SUBMIT = 32
     PROPOSE = 33
     ANSWER = 34
@@ -91,6 +95,8 @@ class Hello(msgspec.Struct, frozen=True):
     where it does not say."""
     state_digests: bool = False
     """Whether the sender takes frames of that type; one of an earlier version does not say."""
+    clocks: bool = False
+    """Whether the sender answers ``ClockQuery``."""
 
 
 class Welcome(msgspec.Struct, frozen=True):
@@ -108,6 +114,8 @@ class Welcome(msgspec.Struct, frozen=True):
     """These three as in :class:`Hello`; 0 and empty to a client."""
     state_digests: bool = False
     """As in :class:`Hello`."""
+    clocks: bool = False
+    """Whether the sender answers ``ClockQuery``."""
 
 
 class ErrorBody(msgspec.Struct, frozen=True):
@@ -162,6 +170,8 @@ _MESSAGE_TYPES: dict[type[Any], FrameType] = {
     ReadIndex: FrameType.READ_INDEX,
     ReadIndexResponse: FrameType.READ_INDEX_RESPONSE,
     StateDigest: FrameType.STATE_DIGEST,
+    ClockQuery: FrameType.CLOCK_QUERY,
+    ClockReading: FrameType.CLOCK_READING,
 }
 
 _BODIES: dict[int, Any] = {
