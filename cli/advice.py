@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import glob
+import shlex
 import tomllib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ..raft.core.errors import FencepostError
+from .settings import read_file_text
 
 _DOWN = ("connection refused", "no answer")
 
@@ -22,19 +25,20 @@ def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Pa
     need = len(endpoints) // 2 + 1
     if not down or len(endpoints) - len(down) >= need:
         return
-    file = next(iter(_files_of(down, folders)), None)
+    file = next(iter(_files_of(down, folders)), "FILE")
     some = f"{len(down)} of {len(endpoints)} endpoints do not answer"
     majority = f" and a majority needs {need}" if len(endpoints) > 1 else ""
-    error.next_step = f"{some}{majority}. Start one:  fencepost node start --config {file or 'FILE'}"
+    error.next_step = f"{some}{majority}. Start one:  fencepost node start --config {shlex.quote(str(file))}"
 
 
 def _files_of(addresses: Sequence[str], folders: Iterable[Path]) -> Iterable[Path]:
     """Configuration files of nodes whose client address is one of these."""
     for folder in folders:
-        for path in sorted(folder.glob("*.toml")):
+        for name in sorted(glob.glob("*.toml", root_dir=folder)):  # Empty if the folder is unreadable.
+            path = folder / name
             try:
-                node = tomllib.loads(path.read_text(encoding="utf-8")).get("node")
-            except (OSError, ValueError):
+                node = tomllib.loads(read_file_text(path)).get("node")
+            except ValueError:
                 continue
             if isinstance(node, dict) and node.get("client") in addresses:
                 yield path

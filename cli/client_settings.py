@@ -24,6 +24,7 @@ from .settings import (
     choice,
     did_you_mean,
     parse_address,
+    read_file_text,
     setting,
     settings_of,
     show,
@@ -90,12 +91,13 @@ def resolve(
             },
         ),
     ]
-    layers += _file_layers(str(flags.get("context") or environment.get("FENCEPOST_CONTEXT") or ""), folder, environment)
+    context = str(flags.get("context") or environment.get("FENCEPOST_CONTEXT") or "")
+    layers += _file_layers(context, folder, environment, any("endpoints" in layer for _, layer in layers))
     for name, layer in layers:
         for key, (field, described) in settings.items():
             if key not in layer or key in sources:
                 continue
-            where = name.format(key=key, KEY=key.upper())
+            where = name.replace("{key}", key).replace("{KEY}", key.upper())
             sources[key] = where
             try:
                 values[field] = described.kind.parse(layer[key], folder)
@@ -112,7 +114,9 @@ def _plain(raw: str, kind: Kind) -> Any:
     return raw
 
 
-def _file_layers(context: str, folder: Path, environment: Mapping[str, str]) -> list[tuple[str, Mapping[str, Any]]]:
+def _file_layers(
+    context: str, folder: Path, environment: Mapping[str, str], has_endpoints: bool
+) -> list[tuple[str, Mapping[str, Any]]]:
     """The context and the file, as layers. A context is a name in the file, or a file of its own."""
     layers: list[tuple[str, Mapping[str, Any]]] = []
     as_file = folder / context if context and ("/" in context or context.endswith(".toml")) else None
@@ -120,8 +124,11 @@ def _file_layers(context: str, folder: Path, environment: Mapping[str, str]) -> 
         _contexts, client = _read(as_file)
         layers.append((str(as_file), client))
     known: dict[str, Mapping[str, Any]] = {}
+    # Skipping an unreadable file that should name the cluster would send the command to the default endpoints.
+    optional = as_file is not None or (has_endpoints and not context)
     for path in _default_files(folder, environment):
-        if not path.is_file():
+        # Unlike Path.is_file, this does not raise in a directory that the user may not search.
+        if not os.path.isfile(path) or (optional and not os.access(path, os.R_OK)):
             continue
         contexts, client = _read(path)
         known = {name: table for name, table in contexts.items() if isinstance(table, dict)}
@@ -139,15 +146,15 @@ def _file_layers(context: str, folder: Path, environment: Mapping[str, str]) -> 
 
 
 def _default_files(folder: Path, environment: Mapping[str, str]) -> list[Path]:
-    home = environment.get("XDG_CONFIG_HOME") or str(Path(environment.get("HOME", "~")).expanduser() / ".config")
+    home = environment.get("XDG_CONFIG_HOME") or os.path.expanduser(f"{environment.get('HOME') or '~'}/.config")
     return [folder / "fencepost.toml", Path(home) / "fencepost" / "config.toml"]
 
 
 def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     try:
-        text = path.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigurationError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from error
+        text = read_file_text(path)
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from error
     document = Document(str(path), text, path.parent)
     document.unknown_keys(document.root, ["client", "contexts"], [])
     client = document.table(document.root, ["client"])

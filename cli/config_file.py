@@ -9,6 +9,7 @@ is reported at once.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,6 +43,7 @@ from .settings import (
     format_duration,
     parse_address,
     parse_name,
+    read_file_text,
     setting,
     settings_of,
 )
@@ -50,6 +52,7 @@ from .stores import read_file, read_http, read_s3
 _MS = 1_000_000
 _S = 1_000_000_000
 _KINDS = ("sqlite", "postgres", "redis", "s3", "http", "file", "python")
+_SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
 
 
 def load(
@@ -61,10 +64,10 @@ def load(
     :class:`ConfigurationError`, whose ``tried`` names every problem with file, line and key.
     """
     try:
-        text = path.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
+        text = read_file_text(path)
+    except ValueError as error:
         raise ConfigurationError(
-            f"cannot read {path}: {getattr(error, 'strerror', None) or error}",
+            str(error),
             next_step="fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out DIR",
         ) from error
     document = Document(str(path), text, path.parent)
@@ -94,7 +97,7 @@ def _overrides(
                 key = name[len(prefix) :].lower()
                 if key in keys:
                     found[section][key] = (f"environment {name}", environment[name])
-                else:
+                elif not _is_service_link(name, environment):
                     document.problem([section, key], "unknown key" + did_you_mean(key, keys), f"environment {name}")
     for flag in flags:
         dotted, equals, value = flag.partition("=")
@@ -108,6 +111,13 @@ def _overrides(
         else:
             found[section][key] = (where, value)
     return found
+
+
+def _is_service_link(name: str, environment: Mapping[str, str]) -> bool:
+    """Whether Kubernetes, or a Docker link, set this variable for a service named like ``fencepost-node``."""
+    port = re.sub(r"_(NAME|ENV_\w+)$", "_PORT", name)
+    is_url = port.endswith("_PORT") and environment.get(port, "").startswith(("tcp://", "udp://", "sctp://"))
+    return is_url or _SERVICE_LINK.search(name) is not None
 
 
 def _read(

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from ..raft.values import decode_text
+
 T = TypeVar("T")
 
 _DURATION_UNITS = {
@@ -29,6 +31,14 @@ _DURATION_UNITS = {
 _SIZE_UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "kB": 10**3, "MB": 10**6, "GB": 10**9}
 _NUMBER_AND_UNIT = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z]+)")
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
+
+
+def read_file_text(path: Path) -> str:
+    """Read a file as an editor saved it: any Unicode encoding, any line ends. Raises ValueError naming the file."""
+    try:
+        return decode_text(path.read_bytes())
+    except (OSError, ValueError) as error:
+        raise ValueError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from error
 
 
 # -- kinds ------------------------------------------------------------------------------------------
@@ -113,19 +123,16 @@ def _parse_bool(value: Any) -> bool:
 
 
 def _parse_path(value: Any, folder: Path) -> Path:
-    return folder / Path(_parse_text(value)).expanduser()
+    try:
+        return folder / Path(_parse_text(value)).expanduser()
+    except RuntimeError:
+        raise ValueError(f"the home directory in {show(value)} is unknown; write the full path") from None
 
 
 def _parse_sql(value: Any, folder: Path) -> str:
     """SQL text, or ``@file`` relative to the configuration file."""
     text = _parse_text(value)
-    if not text.startswith("@"):
-        return text
-    path = folder / text[1:]
-    try:
-        return path.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        raise ValueError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from error
+    return read_file_text(folder / text[1:]) if text.startswith("@") else text
 
 
 def _duration_value(value: Any, _folder: Path) -> int:

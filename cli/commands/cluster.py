@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import tomllib
 import uuid
@@ -15,7 +16,7 @@ import click
 from ...raft.core.errors import ConfigurationError
 from ..app import FencepostCommand, UsageProblem, current_session
 from ..output import Column
-from ..settings import parse_address, parse_name
+from ..settings import parse_address, parse_name, read_file_text
 
 CLIENT_PORT_OFFSET = 100
 ANYWHERE = ("0.0.0.0", "[::]")
@@ -125,13 +126,12 @@ def client_address(peer: str) -> str:
 def _read_resources(path: Path) -> str:
     """The text of the file, which becomes the end of each node's file. Raises UsageProblem."""
     try:
-        text = path.read_text(encoding="utf-8")
+        text = read_file_text(path)
         others = [key for key in tomllib.loads(text) if key != "resources"]
-    except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise UsageProblem(f"--resources: cannot read {path}: {reason}; nothing was written") from error
     except tomllib.TOMLDecodeError as error:
         raise UsageProblem(f"--resources: {path} is not TOML: {error}; nothing was written") from error
+    except ValueError as error:
+        raise UsageProblem(f"--resources: {error}; nothing was written") from error
     if others:
         # Whatever else it holds would stand in a node's file a second time, or in a section it does not belong to.
         names = ", ".join(f"{key!r}" for key in others)
@@ -185,7 +185,7 @@ def _client_file(cluster: str, addresses: dict[str, str]) -> str:
 
 def write_new(out: Path, files: dict[Path, str]) -> None:
     """Write files into folder ``out``, which is made. Raises ConfigurationError if one of them is there already."""
-    taken = [str(path) for path in files if path.exists()]
+    taken = [str(path) for path in files if os.path.exists(path)]
     if taken:
         raise ConfigurationError(
             f"{', '.join(taken)} exist{'s' if len(taken) == 1 else ''}; nothing was written",
