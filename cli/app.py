@@ -6,21 +6,25 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import importlib.util
 import os
+import re
+import shlex
 import signal
 import sys
 import threading
+import time
 import traceback
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
+from ..raft.values import decode_text
 from .client_settings import ClientSettings, resolve
 from .output import FORMATS, Renderer, drop_stdout
+from .settings import did_you_mean, read_file_text
 
 if TYPE_CHECKING:
     from ..transport.client import Client
@@ -30,6 +34,7 @@ T = TypeVar("T")
 LEFTOVER_THREADS_S = 1.0
 """How long a process that is done waits for threads that are not."""
 
+_ARGUMENTS = "fencepost.arguments"
 _FLAGS = "fencepost.flags"
 _SESSION = "fencepost.session"
 
@@ -72,6 +77,23 @@ class Session:
             timeout_s=self.settings.timeout_s(timeout_s),
         )
 
+    def deadline(self, default_s: float) -> float:
+        """The monotonic time at which ``--timeout`` expires, counted from now."""
+        return time.monotonic() + self.settings.timeout_s(default_s)
+
+    def run(self, use: Callable[[Client], Awaitable[T]], *, timeout_s: float = 10.0) -> T:
+        """Run ``use`` with a client, from synchronous code."""
+
+        async def with_client() -> T:
+            async with self.client(timeout_s=timeout_s) as client:
+                return await use(client)
+
+        return run_async(with_client)
+
+    def ask_leader(self, method: str, *, timeout_s: float = 10.0, **parameters: Any) -> Any:
+        """Make one idempotent call to the leader, from synchronous code."""
+        return self.run(lambda client: client.call(method, parameters, leader=True), timeout_s=timeout_s)
+
 
 def current_session() -> Session:
     """The session of the command under way. Raises ConfigurationError for settings that are wrong."""
@@ -113,6 +135,7 @@ class _Documented(click.Command):
     def __init__(self, *arguments: Any, examples: Sequence[str] = (), **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.examples = tuple(examples)
+        self.context_settings.setdefault("help_option_names", ["-h", "--help"])
         self.params = [*self.params, *_global_options()]
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -137,6 +160,17 @@ class _Documented(click.Command):
 
 class FencepostCommand(_Documented):
     """A command itself, not a group of them."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, list(args))
+        except click.NoSuchOption:
+            # Generated operation ids may start with a dash. After "--", any id works.
+            first, *rest = args
+            takes_id = isinstance(self.params[0], click.Argument) and self.params[0].name == "operation_id"
+            if not takes_id or not re.match(r"-[^-].", first):
+                raise
+            return super().parse_args(ctx, [*rest, "--", first])
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
@@ -165,12 +199,11 @@ class FencepostGroup(_Documented, click.Group):
         self.lazy = dict(lazy or {})
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        present = [name for name, where in self.lazy.items() if _exists(where)]
-        return [*present, *sorted(set(super().list_commands(ctx)) - set(present))]
+        return list(self.lazy)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         where = self.lazy.get(cmd_name)
-        if where is None or not _exists(where):
+        if where is None:
             return super().get_command(ctx, cmd_name)
         module, _, name = where.partition(":")
         found: click.Command = getattr(importlib.import_module(module, __package__), name)
@@ -183,23 +216,17 @@ class FencepostGroup(_Documented, click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        from .settings import did_you_mean
-
         if args and self.get_command(ctx, args[0]) is None and not args[0].startswith("-"):
             raise click.UsageError(f"no command {args[0]!r}{did_you_mean(args[0], self.list_commands(ctx))}", ctx)
         return super().resolve_command(ctx, args)
 
 
-def _exists(where: str) -> bool:
-    module = where.partition(":")[0]
-    try:
-        return importlib.util.find_spec(module, __package__) is not None
-    except ModuleNotFoundError:
-        return False
-
-
 class RootGroup(FencepostGroup):
     """The command ``fencepost``: turns whatever happens into an exit code and an error text."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta[_ARGUMENTS] = list(args)
+        return super().parse_args(ctx, args)
 
     def main(
         self,
@@ -242,7 +269,7 @@ class RootGroup(FencepostGroup):
             return 0
         except Exception as error:
             # The last resort: whatever it is, it is a bug of ours and says so (exit code 1).
-            if _wanted(arguments, "-v", "--verbose"):
+            if "-v" in arguments or "--verbose" in arguments:
                 traceback.print_exc()
             bug = FencepostError(
                 f"{type(error).__name__}: {error}",
@@ -250,10 +277,6 @@ class RootGroup(FencepostGroup):
             )
             error_renderer(arguments).error(bug)
             return bug.exit_code
-
-
-def _wanted(arguments: Sequence[str], *flags: str) -> bool:
-    return any(argument in flags for argument in arguments)
 
 
 def error_renderer(arguments: Sequence[str]) -> Renderer:
@@ -342,15 +365,41 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
             loop.remove_signal_handler(number)
 
 
+# -- input ------------------------------------------------------------------------------------------
+
+
 def read_text(source: str) -> str:
     """``-`` is stdin, ``@file`` a file, anything else the text itself. Raises UsageProblem."""
     try:
         if source == "-":
-            return sys.stdin.read()
-        if source.startswith("@"):
-            return Path(source[1:]).read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        what = "stdin" if source == "-" else source[1:]
-        reason = getattr(error, "strerror", None) or error
-        raise UsageProblem(f"cannot read {what}: {reason}; nothing was sent") from error
-    return source
+            return decode_text(sys.stdin.buffer.read())
+        return read_file_text(Path(source[1:])) if source.startswith("@") else source
+    except (OSError, ValueError) as error:
+        raise UsageProblem(f"{'cannot read stdin: ' if source == '-' else ''}{error}; nothing was sent") from error
+
+
+dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+
+
+def at_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def confirm(action: str, *, cluster_id: str = "") -> None:
+    """Ask before an action such as "Remove n2". With ``cluster_id``, the user must type that id.
+
+    Raises Abort on "no", and UsageProblem without a terminal. Call it outside :func:`run_async`, whose signal
+    handlers cannot interrupt a prompt.
+    """
+    typed = click.get_current_context().meta[_ARGUMENTS]
+    if not at_terminal():
+        end = typed.index("--") if "--" in typed else len(typed)
+        again = shlex.join(["fencepost", *typed[:end], "--yes", *typed[end:]])
+        raise UsageProblem(f'"{action}" has to be confirmed; nothing was changed', next_step=again)
+    if not cluster_id:
+        click.confirm(f"{action}?", err=True, abort=True)
+        return
+    answer = click.prompt(f"{action}? Type the cluster's id, {cluster_id}", err=True, default="", show_default=False)
+    if answer.strip() != cluster_id:
+        raise UsageProblem("that is not the cluster's id; nothing was changed")

@@ -102,10 +102,10 @@ def node() -> None:
         "list": ".commands.command:list_commands",
         "show": ".commands.command:show",
         "watch": ".commands.command:watch",
-        "cancel": ".commands.wishes:cancel",
-        "redrive": ".commands.wishes:redrive",
-        "resolve": ".commands.wishes:resolve",
-        "discard": ".commands.wishes:discard",
+        "cancel": ".commands.operator_requests:cancel",
+        "redrive": ".commands.operator_requests:redrive",
+        "resolve": ".commands.operator_requests:resolve",
+        "discard": ".commands.operator_requests:discard",
     },
 )
 def command() -> None:
@@ -120,6 +120,7 @@ def command() -> None:
         "list": ".commands.resource:list_resources",
         "fences": ".commands.resource:fences",
         "claim": ".commands.resource:claim",
+        "release": ".commands.resource:release",
         "mode": ".commands.mode:mode",
     },
 )

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from ..raft.core.configuration import Configuration, decode_configuration
 from ..raft.core.entry import Entry, EntryKind, Snapshot
-from ..raft.core.errors import NotFound
+from ..raft.core.errors import NotFound, UnknownEntry
 from ..raft.node.applier import Applier
 from ..raft.node.members import configuration_json
 from ..raft.node.plainlog import PlainLog
@@ -20,6 +20,10 @@ from ..storage.identity import read_identity
 from ..storage.reader import read_log
 from ..storage.snapshot_files import Owner, SnapshotFile
 from ..storage.snapshots import check_log_follows, find_newest, verified
+from .embedding.envelope import decode_envelope
+
+_EMBEDDED_MAGIC = b"fpm"
+"""How the snapshot of an embedded state machine starts, in every format version."""
 
 
 class SavedState(NamedTuple):
@@ -32,17 +36,50 @@ class SavedState(NamedTuple):
     """Where the log ends. What is behind the label was not known to be committed."""
 
 
-def machines() -> tuple[OutboxMachine, Applier]:
-    """The state machines of a node that is started from the command line, empty."""
-    machine = OutboxMachine()
-    return machine, Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: PlainLog()})
+class ApplicationState:
+    """Stands in for the state machine behind proposals: a plain log, or an application's own.
+
+    The application's code is not available here, so its state is carried unchanged and cannot be advanced.
+    """
+
+    def __init__(self) -> None:
+        self._plain = PlainLog()
+        self._chunks: list[bytes] = []
+        self.summary: dict[str, int] | None = None
+        """None for a plain log."""
+
+    def apply(self, entry: Entry) -> bytes:
+        if decode_envelope(entry.data, entry.index) is not None:
+            raise UnknownEntry(
+                f"entry {entry.index} is for the application's own state machine, which only the application can "
+                "run; nothing was written",
+                next_step="copy the stopped node's directory, or start it and run:  fencepost snapshot save FILE",
+            )
+        return self._plain.apply(entry)
+
+    def snapshot(self) -> Iterable[bytes]:
+        return self._chunks or self._plain.snapshot()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        chunks = list(chunks)
+        if chunks and chunks[0].startswith(_EMBEDDED_MAGIC):
+            self._chunks = chunks
+            self.summary = {"size_bytes": sum(map(len, chunks))}
+        else:
+            self._plain.restore(chunks)
 
 
-def read_contents(contents: Iterable[bytes], last_index: int) -> OutboxMachine:
-    """The outbox in the contents of a snapshot. Raises StorageCorrupt, StorageFormatUnknown."""
-    machine, applier = machines()
+def machines() -> tuple[OutboxMachine, ApplicationState, Applier]:
+    """Empty state machines for the data of any node."""
+    machine, application = OutboxMachine(), ApplicationState()
+    return machine, application, Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: application})
+
+
+def read_contents(contents: Iterable[bytes], last_index: int) -> tuple[OutboxMachine, ApplicationState]:
+    """Decode and verify the contents of a snapshot. Raises StorageCorrupt, StorageFormatUnknown."""
+    machine, application, applier = machines()
     applier.adopt(applier.prepare(contents), last_index)
-    return machine
+    return machine, application
 
 
 def counts_of(machine: OutboxMachine) -> dict[str, dict[str, int]]:
@@ -79,7 +116,7 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
         raise NotFound(
             f"in the log of {path} nothing is known to be committed", next_step="use the directory of another"
         )
-    _, applier = machines()
+    _, _, applier = machines()
     base = None if file is None else file.label
     if file is not None:
         applier.adopt(applier.prepare(verified(disk, file)), file.label.last_index)

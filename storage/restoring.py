@@ -19,8 +19,6 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-import structlog
-
 from ..raft.core.configuration import (
     Configuration,
     ConfigurationInvalid,
@@ -29,6 +27,7 @@ from ..raft.core.configuration import (
 )
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import ConfigurationError, DirectoryOccupied
+from ..raft.logs import get_logger
 from .backup_files import BackupFile, backup_contents, damaged
 from .disk import Disk, RealDisk
 from .failures import disk_failure
@@ -51,7 +50,7 @@ from .snapshot_files import Draft, Owner
 from .snapshots import verified, verify
 from .statefiles import TEMPORARY
 
-_log = structlog.get_logger("fencepost.storage")
+_log = get_logger("fencepost.storage")
 
 _EMPTY = frozenset({LOCK, "lost+found"})
 _UNFINISHED = frozenset({RESTORING, LOG, SNAPSHOTS, BOOT, INSTANCES})

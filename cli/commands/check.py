@@ -10,15 +10,12 @@ from typing import Any
 
 import click
 
-from ...raft.core.errors import CheckFailed, FencepostError, NoEndpoint, NotFound
-from ..app import FencepostCommand, Session, current_session, run_async
+from ...raft.core.errors import CheckFailed, FencepostError, NotFound
+from ..app import FencepostCommand, Session, current_session
 from ..output import Column, token_text
-from .member import members_of
-from .status import raise_for, summarise
-from .wait import QUESTION_TIMEOUT_S
+from .member import SILENT_S, is_responsive, members_of
+from .status import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
 
-HEARD_S = 5.0
-"""A voter that has answered its leader nothing for longer does not count as there."""
 LAG_ENTRIES_MAX = 10_000
 """What a follower may lack and still count as ready (``/readyz``)."""
 
@@ -55,23 +52,15 @@ def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_s
     "none does.",
 )
 def live() -> None:
-    run_async(lambda: _live(current_session()))
-
-
-async def _live(session: Session) -> None:
+    session = current_session()
+    answers = session.run(lambda client: client.call_all("status", {}), timeout_s=STATUS_TIMEOUT_S)
+    require_answer(answers)
     rows = []
-    answers = await _ask_all(session)
     for endpoint, answer in answers.items():
         if isinstance(answer, FencepostError):
             rows.append(_row(endpoint, False, answer.message.removeprefix(f"{endpoint} ")))
         else:
             rows.append(_row(endpoint, True, f"{answer['node_id']}, {answer['role']} in term {answer['term']}"))
-    if not any(row["ok"] for row in rows):
-        raise NoEndpoint(
-            "no node could be reached; nothing was sent",
-            tried=[f"{row['name']}  {row['found']}" for row in rows],
-            next_step="check --endpoints, and that the nodes run",
-        )
     _show(session, "live", rows, "no answer from", "fencepost status")
 
 
@@ -83,13 +72,8 @@ async def _live(session: Session) -> None:
     "resource that is not required is shown, and is no failure. Exit code 8 when not, 4 when there is no leader.",
 )
 def ready() -> None:
-    run_async(lambda: _ready(current_session()))
-
-
-async def _ready(session: Session) -> None:
-    answers = await _ask_all(session)
-    body = summarise(answers)
-    raise_for(body, answers)
+    session = current_session()
+    body = require_leader(session.run(statuses, timeout_s=STATUS_TIMEOUT_S))
     leader = body["leader"]
     word = "confirmed" if leader["confirmed"] else "unconfirmed"
     rows = [_row("leader", leader["confirmed"], f"{leader['node']} in term {leader['term']}, {word}")]
@@ -102,11 +86,6 @@ async def _ready(session: Session) -> None:
     _show(session, "ready", rows, "not ready", "fencepost wait --for ready")
 
 
-async def _ask_all(session: Session) -> dict[str, Any]:
-    async with session.client(timeout_s=QUESTION_TIMEOUT_S) as client:
-        return dict(await client.call_all("status", {}))
-
-
 # -- how far, and how many --------------------------------------------------------------------------
 
 
@@ -115,7 +94,7 @@ async def _ask_all(session: Session) -> dict[str, Any]:
     examples=("fencepost check lag", "fencepost check lag --entries 100 -o json"),
     short_help="Whether every member keeps up.",
     help="Whether every member has the log of the leader and has heard of it lately, as the leader knows it. Exit code "
-    f"8 when one lacks more than --entries, or has answered nothing for {HEARD_S:g} s.",
+    f"8 when one lacks more than --entries, or has answered nothing for {SILENT_S:g} s.",
 )
 @click.option(
     "--entries",
@@ -125,29 +104,21 @@ async def _ask_all(session: Session) -> dict[str, Any]:
     help="So many entries may be missing.",
 )
 def lag(entries: int) -> None:
-    run_async(lambda: _lag(current_session(), entries))
-
-
-async def _lag(session: Session, entries: int) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        members = (await members_of(client))["members"]
+    session = current_session()
+    members = session.run(members_of)["members"]
     rows = []
     for member in members:
         behind = 0 if member["leader"] else member["behind"]
-        there, said = _is_there(member)
-        found = f"{said}; lacks {behind} entries"
-        rows.append(_row(member["node"], there and behind <= entries, found, behind=behind, part=member["part"]))
+        ok = is_responsive(member) and behind <= entries
+        found = f"{_last_contact(member)}; lacks {behind} entries"
+        rows.append(_row(member["node"], ok, found, behind=behind, part=member["part"]))
     _show(session, "lag", rows, "behind, or not heard of", "fencepost member list")
 
 
-def _is_there(member: Mapping[str, Any]) -> tuple[bool, str]:
-    """Whether a member answers its leader, and how one says so."""
+def _last_contact(member: Mapping[str, Any]) -> str:
     if member["leader"]:
-        return True, "leads"
-    heard = member["last_contact_s"]
-    if heard is None:
-        return False, "never heard of"
-    return bool(member["connected"]) and heard <= HEARD_S, f"heard {heard:.1f} s ago"
+        return "leads"
+    return "never heard from" if member["last_contact_s"] is None else f"heard {member['last_contact_s']:.1f} s ago"
 
 
 @click.command(
@@ -156,20 +127,16 @@ def _is_there(member: Mapping[str, Any]) -> tuple[bool, str]:
     examples=("fencepost check quorum-critical n3", "fencepost check quorum-critical n3 -o json"),
     short_help="Whether the cluster can spare a node.",
     help="Whether the others are a majority without NODE, as the leader knows them: whether it may be stopped now. "
-    f"A voter that has answered nothing for {HEARD_S:g} s does not count. Exit code 8 when NODE is needed.",
+    f"A voter that has answered nothing for {SILENT_S:g} s does not count. Exit code 8 when NODE is needed.",
 )
 @click.argument("node")
 def quorum_critical(node: str) -> None:
-    run_async(lambda: _quorum_critical(current_session(), node))
-
-
-async def _quorum_critical(session: Session, node: str) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        body = await members_of(client)
+    session = current_session()
+    body = session.run(members_of)
     members = {member["node"]: member for member in body["members"]}
     if node not in members:
         raise NotFound(f"{node} is no member of this cluster", next_step="fencepost member list")
-    there = {name for name, member in members.items() if name != node and _is_there(member)[0]}
+    there = {name for name, member in members.items() if name != node and is_responsive(member)}
     rows = []
     configuration = body["configuration"]
     for name in ("voters", "outgoing"):
@@ -197,12 +164,8 @@ async def _quorum_critical(session: Session, node: str) -> None:
     "lets a former leader through, a higher one refuses this leader. Exit code 8 when one differs or cannot be read.",
 )
 def fences() -> None:
-    run_async(lambda: _fences(current_session()))
-
-
-async def _fences(session: Session) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        answer = await client.call("resource.fences", {}, leader=True)
+    session = current_session()
+    answer = session.ask_leader("resource.fences")
     rows = []
     for name, fence in answer["resources"].items():
         wanted, token = fence["leader_token"], fence["token"]

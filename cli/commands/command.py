@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import functools
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...raft.core.errors import CheckFailed, CommandFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
+from ...raft.values import suggested
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer, token_text
-from ..payload import quoted
 
 if TYPE_CHECKING:
     from ...transport.client import Client
@@ -21,7 +22,7 @@ PAGE = 500
 POLL_S = 0.1
 
 
-def _list_columns(render: Renderer) -> list[Column]:
+def list_columns(render: Renderer) -> list[Column]:
     return [
         Column.of("id"),
         Column.of("resource"),
@@ -36,37 +37,57 @@ def _list_columns(render: Renderer) -> list[Column]:
     ]
 
 
+def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
+    """The options that select commands: ``state``, and the keyword arguments of :func:`find_commands`."""
+    options = (
+        click.option("--state", type=click.Choice([str(state) for state in states]), help="Only this state."),
+        click.option("--resource", help="Only this resource."),
+        click.option("--effect", help="Only this effect."),
+        click.option("--lane", help="Only this lane."),
+        click.option(
+            "-n", "--limit", type=click.IntRange(1), default=limit, show_default=True, help="At most this many."
+        ),
+        click.option("--after-index", type=click.IntRange(0), help="Only commands after this log index."),
+    )
+    return lambda command: functools.reduce(lambda inner, option: option(inner), reversed(options), command)
+
+
+async def find_commands(
+    client: Client, states: Collection[str], *, limit: int | None, after_index: int | None, **fields: str | None
+) -> tuple[list[dict[str, Any]], int | None]:
+    """The matching commands in log order, and the index to continue after if ``limit`` ended the search."""
+    wanted = {key: value for key, value in fields.items() if value or (key == "lane" and value is not None)}
+    filters = {**wanted, **({"state": min(states)} if len(states) == 1 else {"states": list(states)})}
+    found: list[dict[str, Any]] = []
+    following: int | None = after_index or 0
+    while following is not None and len(found) != limit:
+        size = PAGE if limit is None else min(PAGE, limit - len(found))
+        page = await client.call("command.list", {**filters, "limit": size, "after_index": following}, leader=True)
+        # Older nodes ignore "states" and "effect".
+        found += [
+            row
+            for row in page["commands"]
+            if (not states or row["state"] in states) and all((row[key] or "") == wanted[key] for key in wanted)
+        ]
+        following = page["next_after"] or None  # A short or empty page need not be the last.
+    return found, following
+
+
 @click.command(
     "list",
     cls=FencepostCommand,
     examples=("fencepost command list", "fencepost command list --state failed --resource ledger --limit 20"),
     help="Commands in log order, as the leader knows them.",
 )
-@click.option("--state", type=click.Choice([state.value for state in OperationState]), help="Only this state.")
-@click.option("--resource", help="Only this resource.")
-@click.option("--lane", help="Only this lane.")
-@click.option("-n", "--limit", type=click.IntRange(1), default=100, show_default=True, help="At most so many.")
-@click.option("--after-index", type=click.IntRange(0), default=0, help="Only those after this log index.")
-def list_commands(state: str | None, resource: str | None, lane: str | None, limit: int, after_index: int) -> None:
-    wanted = {"state": state, "resource": resource, "lane": lane}
-    filters = {key: value for key, value in wanted.items() if value is not None}
-    run_async(lambda: _list(current_session(), filters, limit, after_index))
-
-
-async def _list(session: Session, filters: Mapping[str, Any], limit: int, after: int) -> None:
-    found: list[dict[str, Any]] = []
-    following: int | None = after
-    async with session.client(timeout_s=10.0) as client:
-        while following is not None and len(found) < limit:
-            parameters = {**filters, "limit": min(PAGE, limit - len(found)), "after_index": following}
-            page = await client.call("command.list", parameters, leader=True)
-            found += page["commands"]
-            following = page["next_after"] or None  # a page may be short, even empty, and others follow
+@filter_options(list(OperationState), limit=100)
+def list_commands(state: str | None, **filters: Any) -> None:
+    session = current_session()
+    found, following = session.run(lambda client: find_commands(client, [state] if state else [], **filters))
     render = session.render
     more = following is not None
     footer = [f"more: --after-index {following}"] if more else []
     body = {"items": found, "next_after_index": following if more else None}
-    render.show("CommandList", body, _list_columns(render), rows="items", footer=footer)
+    render.show("CommandList", body, list_columns(render), rows="items", footer=footer)
     if more and render.format in ("tsv", "jsonl"):
         # Rows alone have no place to say that they are not all of them.
         render.notice(footer[0])
@@ -81,12 +102,8 @@ async def _list(session: Session, filters: Mapping[str, Any], limit: int, after:
 @click.argument("operation_id", metavar="ID")
 @click.option("--history", is_flag=True, help="Show every step of its life.")
 def show(operation_id: str, history: bool) -> None:
-    run_async(lambda: _show(current_session(), operation_id, history))
-
-
-async def _show(session: Session, operation_id: str, history: bool) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        found = dict(await get_command(client, operation_id))
+    session = current_session()
+    found = dict(session.run(lambda client: get_command(client, operation_id)))
     rows = found.get("history") or []
     if not history:
         found.pop("history", None)
@@ -174,12 +191,12 @@ async def _watch(session: Session, operation_id: str) -> None:
     except TimeoutError:
         raise CheckFailed(
             f"command {operation_id} is {last} and did not end in time",
-            next_step=f"fencepost command show {quoted(operation_id)} --history",
+            next_step=suggested("command show", operation_id, "--history"),
         ) from None
     if last in TERMINAL and last != OperationState.SUCCEEDED:
         raise CommandFailed(
             f"command {operation_id} was committed and is {last}: {found.get('error') or 'no reason given'}",
-            next_step=f"fencepost command show {quoted(operation_id)} --history",
+            next_step=suggested("command show", operation_id, "--history"),
         )
 
 

@@ -8,13 +8,12 @@ from typing import Any
 
 import click
 
-from ...raft.core.errors import FencepostError, NoEndpoint
+from ...raft.core.errors import FencepostError
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer, token_text
 from ..settings import DURATION
 from .parameters import SettingType
-
-QUESTION_TIMEOUT_S = 2.0
+from .status import STATUS_TIMEOUT_S, require_answer
 
 Row = dict[str, Any]
 
@@ -45,15 +44,10 @@ def events(follow: bool, last: int, interval: int) -> None:
 async def _events(session: Session, follow: bool, last: int, interval_s: float) -> None:
     render = session.render
     columns = _columns(render)
-    async with session.client(timeout_s=QUESTION_TIMEOUT_S) as client:
+    async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
         answers = dict(await client.call_all("events", {}))
         found = merged(answers)
-        if not any(not isinstance(answer, FencepostError) for answer in answers.values()):
-            raise NoEndpoint(
-                "no node could be reached; nothing was sent",
-                tried=[f"{endpoint}  {answer.message}" for endpoint, answer in answers.items()],
-                next_step="check --endpoints, and that the nodes run",
-            )
+        require_answer(answers)
         rows = list(found.values())[-last:] if last else []
         if not follow:
             for endpoint, answer in answers.items():

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 import click
 
-from ..app import FencepostCommand, Session, current_session, run_async
+from ..app import FencepostCommand, current_session
 from ..output import Column
 from .member import change
 
@@ -33,19 +32,7 @@ _COLUMNS = (
 )
 @click.argument("node", required=False, default="")
 def transfer_leader(node: str) -> None:
-    run_async(lambda: _transfer(current_session(), node))
-
-
-async def _transfer(session: Session, node: str) -> None:
-    deadline = time.monotonic() + session.settings.timeout_s(HANDOVER_TIMEOUT_S)
-    async with session.client(timeout_s=HANDOVER_TIMEOUT_S) as client:
-        before = await client.call("status", {}, leader=True)
-        started = time.monotonic()
-        if node == before["node_id"]:
-            done: dict[str, Any] = {"leader": node, "term": before["term"], "drained": None}
-        else:
-            done = await change(client, "cluster.transfer_leader", {"target": node}, deadline)
-    _show(session, before["node_id"], done, started)
+    _hand_over("cluster.transfer_leader", target=node)
 
 
 @click.command(
@@ -57,19 +44,18 @@ async def _transfer(session: Session, node: str) -> None:
     "timeout. Use `transfer-leader` unless that does not work.",
 )
 def step_down() -> None:
-    run_async(lambda: _step_down(current_session()))
+    _hand_over("cluster.step_down")
 
 
-async def _step_down(session: Session) -> None:
-    deadline = time.monotonic() + session.settings.timeout_s(HANDOVER_TIMEOUT_S)
-    async with session.client(timeout_s=HANDOVER_TIMEOUT_S) as client:
-        before = await client.call("status", {}, leader=True)
-        started = time.monotonic()
-        done = await change(client, "cluster.step_down", {}, deadline)
-    _show(session, before["node_id"], done, started)
-
-
-def _show(session: Session, previous: str, done: dict[str, Any], started: float) -> None:
+def _hand_over(method: str, **parameters: str) -> None:
+    session = current_session()
+    deadline = session.deadline(HANDOVER_TIMEOUT_S)
+    before = session.ask_leader("status", timeout_s=HANDOVER_TIMEOUT_S)
+    previous, started = before["node_id"], time.monotonic()
+    if parameters.get("target") == previous:
+        done = {"leader": previous, "term": before["term"]}
+    else:
+        done = change(session, method, deadline, **parameters)
     body = {
         "leader": done["leader"],
         "term": done["term"],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -10,7 +9,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
-from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
+from ..app import (
+    FencepostCommand,
+    Session,
+    UsageProblem,
+    confirm,
+    current_session,
+    dry_run_option,
+    yes_option,
+)
 from ..output import Column, HalfDone
 from ..settings import parse_address, parse_name
 from .cluster import ANYWHERE
@@ -34,8 +41,6 @@ _CHANGE_COLUMNS = (
     Column("joint", lambda row: row["configuration"]["joint"] or None),
 )
 
-_dry_run = click.option("--dry-run", is_flag=True, help="Say what would happen, and change nothing.")
-
 
 # -- list -------------------------------------------------------------------------------------------
 
@@ -50,15 +55,10 @@ _dry_run = click.option("--dry-run", is_flag=True, help="Say what would happen, 
 )
 @click.option("--stale", is_flag=True, help="What any node knows, however old. For a cluster without a leader.")
 def list_members(stale: bool) -> None:
-    run_async(lambda: _list(current_session(), stale))
-
-
-async def _list(session: Session, stale: bool) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        if stale:
-            body = await client.call("member.list", {"consistency": "stale"})
-        else:
-            body = await members_of(client)
+    session = current_session()
+    body = session.run(
+        lambda client: client.call("member.list", {"consistency": "stale"}) if stale else members_of(client)
+    )
     footer = _state_of(body)
     if stale:
         age = body["read"]["age_s"]
@@ -127,10 +127,18 @@ def _strength(configuration: Mapping[str, Any]) -> str:
 @click.argument("node")
 @click.argument("address", metavar="HOST:PORT")
 @click.option("--learner", is_flag=True, help="Leave it a learner.")
-@_dry_run
+@dry_run_option
 def add(node: str, address: str, learner: bool, dry_run: bool) -> None:
     check_new_node(node, address)
-    run_async(lambda: _add(current_session(), node, address, learner, dry_run))
+    session = current_session()
+    deadline = session.deadline(CHANGE_TIMEOUT_S)
+    done = change(
+        session, "member.add", deadline, node=node, address=address, learner=learner or not dry_run, dry_run=dry_run
+    )
+    if not learner and not dry_run:
+        session.render.notice(f"{node} is a learner, at index {done['index']}; a voter once it has caught up")
+        done = _promote_added(session, node, deadline)
+    show_change(session, "add", node, "learner" if learner else "voter", done)
 
 
 def check_new_node(node: str, address: str) -> None:
@@ -147,20 +155,9 @@ def check_new_node(node: str, address: str) -> None:
         )
 
 
-async def _add(session: Session, node: str, address: str, learner: bool, dry_run: bool) -> None:
-    parameters = {"node": node, "address": address, "learner": learner or not dry_run, "dry_run": dry_run}
-    deadline = time.monotonic() + session.settings.timeout_s(CHANGE_TIMEOUT_S)
-    async with session.client(timeout_s=CHANGE_TIMEOUT_S) as client:
-        done = await change(client, "member.add", parameters, deadline)
-        if not learner and not dry_run:
-            session.render.notice(f"{node} is a learner, at index {done['index']}; a voter once it has caught up")
-            done = await _promote_added(client, node, deadline)
-    show_change(session, "add", node, "learner" if learner else "voter", done)
-
-
-async def _promote_added(client: Client, node: str, deadline: float) -> dict[str, Any]:
+def _promote_added(session: Session, node: str, deadline: float) -> dict[str, Any]:
     try:
-        return await change(client, "member.promote", {"node": node}, deadline)
+        return change(session, "member.promote", deadline, node=node)
     except NotCaughtUp as error:
         raise HalfDone(
             f"{node} is a learner and no voter yet: {error.message}",
@@ -177,15 +174,10 @@ async def _promote_added(client: Client, node: str, deadline: float) -> dict[str
     "for --timeout at the most (default 60s).",
 )
 @click.argument("node")
-@_dry_run
+@dry_run_option
 def promote(node: str, dry_run: bool) -> None:
-    run_async(lambda: _promote(current_session(), node, dry_run))
-
-
-async def _promote(session: Session, node: str, dry_run: bool) -> None:
-    deadline = time.monotonic() + session.settings.timeout_s(CHANGE_TIMEOUT_S)
-    async with session.client(timeout_s=CHANGE_TIMEOUT_S) as client:
-        done = await change(client, "member.promote", {"node": node, "dry_run": dry_run}, deadline)
+    session = current_session()
+    done = change(session, "member.promote", session.deadline(CHANGE_TIMEOUT_S), node=node, dry_run=dry_run)
     show_change(session, "promote", node, "voter", done)
 
 
@@ -200,32 +192,26 @@ async def _promote(session: Session, node: str, dry_run: bool) -> None:
     "by it. A node that leads hands leadership over before it goes. Stop its process afterwards.",
 )
 @click.argument("node")
-@_dry_run
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
+@yes_option
 def remove(node: str, dry_run: bool, yes: bool) -> None:
-    run_async(lambda: _remove(current_session(), node, dry_run, yes))
-
-
-async def _remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
-    render = session.render
-    limit_s = session.settings.timeout_s(CHANGE_TIMEOUT_S)
-    async with session.client(timeout_s=CHANGE_TIMEOUT_S) as client:
-        deadline = time.monotonic() + limit_s
-        listed = await members_of(client)
-        plan = await change(client, "member.remove", {"node": node, "dry_run": True}, deadline)
-        warnings = consequences(listed["members"], plan["configuration"], node)
-        if dry_run:
-            show_change(session, "remove", node, "none", plan, warnings)
-            return
-        for warning in warnings:
-            render.warning(warning)
-        if not yes:
-            _ask(node)
-            deadline = time.monotonic() + limit_s  # Thinking it over takes its time.
-        if any(row["leader"] and row["node"] == node for row in listed["members"]):
-            moved = await change(client, "cluster.transfer_leader", {}, deadline)
-            render.notice(f"{moved['leader']} leads now, in term {moved['term']}")
-        done = await change(client, "member.remove", {"node": node}, deadline)
+    session = current_session()
+    deadline = session.deadline(CHANGE_TIMEOUT_S)
+    members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S)["members"]
+    plan = change(session, "member.remove", deadline, node=node, dry_run=True)
+    warnings = consequences(members, plan["configuration"], node)
+    if dry_run:
+        show_change(session, "remove", node, "none", plan, warnings)
+        return
+    for warning in warnings:
+        session.render.warning(warning)
+    if not yes:
+        confirm(f"Remove {node}")
+        deadline = session.deadline(CHANGE_TIMEOUT_S)  # Time at the prompt does not count.
+    if any(row["leader"] and row["node"] == node for row in members):
+        moved = change(session, "cluster.transfer_leader", deadline)
+        session.render.notice(f"{moved['leader']} leads now, in term {moved['term']}")
+    done = change(session, "member.remove", deadline, node=node)
     show_change(session, "remove", node, "none", done, footer=[f"stop the process of {node}: it takes part no more"])
 
 
@@ -237,7 +223,7 @@ def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any],
         found.append(f"{node} leads, and hands leadership over first")
     if row["part"] == "learner":
         return found
-    silent = [each["node"] for each in members if each["node"] in after["voters"] and not _answers(each)]
+    silent = [each["node"] for each in members if each["node"] in after["voters"] and not is_responsive(each)]
     voters, quorum = len(after["voters"]), after["quorum"]
     if voters - len(silent) < quorum:
         found.append(
@@ -249,31 +235,24 @@ def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any],
     return found
 
 
-def _answers(row: Mapping[str, Any]) -> bool:
+def is_responsive(row: Mapping[str, Any], within_s: float = SILENT_S) -> bool:
+    """Whether a row of ``member.list`` is the leader, or has answered it recently."""
     heard = row["last_contact_s"]
-    return bool(row["leader"]) or (bool(row["connected"]) and heard is not None and heard < SILENT_S)
-
-
-def _ask(node: str) -> None:
-    if not sys.stdin.isatty():
-        raise UsageProblem(
-            f"removing {node} has to be confirmed; nothing was changed",
-            next_step=f"fencepost member remove {node} --yes",
-        )
-    if not click.confirm(f"Remove {node}?", err=True):
-        raise click.Abort
+    return bool(row["leader"]) or (bool(row["connected"]) and heard is not None and heard <= within_s)
 
 
 # -- what they share --------------------------------------------------------------------------------
 
 
-async def change(client: Client, method: str, parameters: Mapping[str, Any], deadline: float) -> dict[str, Any]:
+def change(session: Session, method: str, deadline: float, **parameters: Any) -> dict[str, Any]:
     """Ask the leader for a change. It is given a little less time than is left, so that its own word on why
     it did not come to it arrives. Raises what it answers, NoLeader, NoEndpoint or OutcomeUnknown."""
     left_s = max(deadline - time.monotonic(), 0.1)
     asked = {**parameters, "timeout_s": left_s * 0.9}
     try:
-        return dict(await client.call(method, asked, leader=True, timeout_s=left_s, idempotent=False))
+        return dict(
+            session.run(lambda client: client.call(method, asked, leader=True, timeout_s=left_s, idempotent=False))
+        )
     except OutcomeUnknown as error:
         if method.startswith("member."):
             error.next_step = "fencepost member list"

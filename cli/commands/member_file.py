@@ -13,11 +13,11 @@ from typing import Any
 import click
 
 from ...raft.core.errors import ConfigurationError
-from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
+from ..app import FencepostCommand, UsageProblem, current_session
 from ..config import FileResourceConfiguration, NodeConfiguration, SqliteResourceConfiguration
 from ..config_file import load
 from ..output import Column
-from ..settings import parse_address
+from ..settings import parse_address, read_file_text
 from .cluster import CLIENT_PORT_OFFSET, client_address, node_tables, write_new
 from .member import check_new_node, members_of
 
@@ -54,14 +54,8 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
     except ValueError as error:
         raise UsageProblem(f"--client: {error}; nothing was written") from error
     example = load(like, environment={})
-    run_async(lambda: _config(current_session(), node, address, clients, example, out))
-
-
-async def _config(
-    session: Session, node: str, address: str, clients: str, example: NodeConfiguration, out: Path
-) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        listed = await members_of(client)
+    session = current_session()
+    listed = session.run(members_of)
     members, incarnation = listed["members"], int(listed.get("incarnation") or 1)
     known = {example.node.id: example.node.peer, **example.peers}
     peers = {row["node"]: row["address"] or known.get(row["node"], "") for row in members}
@@ -92,7 +86,7 @@ async def _config(
 def shared_tables(path: Path) -> str:
     """The text of a node's file without what is that node's own. Raises ConfigurationError if it cannot be told
     apart: the file is read as TOML before and after, and the rest must be the same."""
-    text = path.read_text(encoding="utf-8")
+    text = read_file_text(path)
     kept: list[str] = []
     own = True  # Keys before the first table could only be dotted ones of these.
     waiting: list[str] = []

@@ -8,12 +8,15 @@ from typing import Any
 _PARTS = ("voters", "outgoing", "learners")
 
 
-def members_by(bodies: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """``{"voters", "outgoing", "learners", "joint"}`` as whoever knows most has them: a leader, else the
-    longest log. Nobody, where nobody answered."""
-    newest: Mapping[str, Any] = max(
+def best_informed(bodies: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """The status of the leader of the highest term, else of its longest log. Empty if no node answered."""
+    return max(
         bodies, key=lambda body: (body["term"], body["role"] == "leader", body.get("last_index") or 0), default={}
     )
+
+
+def members_by(newest: Mapping[str, Any]) -> dict[str, Any]:
+    """``{"voters", "outgoing", "learners", "joint"}`` according to one node's status."""
     return {**{part: list(newest.get(part) or ()) for part in _PARTS}, "joint": bool(newest.get("joint"))}
 
 

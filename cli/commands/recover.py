@@ -14,7 +14,7 @@ import click
 from ...raft.core.configuration import Configuration
 from ...raft.node.members import configuration_json
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
-from ..app import FencepostCommand, Session, UsageProblem, current_session
+from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
 from ..logs import configure_logging
 from ..offline import members_text
 from ..output import Column
@@ -52,8 +52,8 @@ from .cluster import parse_nodes
     help="Higher than any that the cluster has had. Needed where another node was recovered, or a backup restored, "
     "and given up again.",
 )
-@click.option("--dry-run", is_flag=True, help="Say what would happen, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
+@yes_option
 def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | None, dry_run: bool, yes: bool) -> None:
     session = current_session()
     configure_logging("warning", colored=session.render.colored(sys.stderr))
@@ -73,7 +73,7 @@ def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | 
     for warning in warnings:
         session.render.warning(warning)
     if not yes:
-        _ask(prospect.identity.cluster_id, again)
+        confirm(f"Recover from {prospect.identity.node_id} alone", cluster_id=prospect.identity.cluster_id)
     done = force_recovery(
         data_dir,
         lambda found: _configuration(found, members),
@@ -114,18 +114,6 @@ def consequences(prospect: Prospect) -> list[str]:
         "stop them, move their data directories away, and add them again with empty ones"
     )
     return found
-
-
-def _is_terminal() -> bool:
-    return sys.stdin.isatty()
-
-
-def _ask(cluster_id: str, again: str) -> None:
-    if not _is_terminal():
-        raise UsageProblem("this has to be confirmed; nothing was changed", next_step=f"{again} --yes")
-    typed = click.prompt(f"Type the cluster's id, {cluster_id}, to go on", err=True, default="", show_default=False)
-    if typed.strip() != cluster_id:
-        raise UsageProblem("that is not the cluster's id; nothing was changed", next_step=again)
 
 
 def _show(

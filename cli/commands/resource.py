@@ -1,4 +1,4 @@
-"""``fencepost resource list|fences|claim``: the protected resources, and their fences."""
+"""``fencepost resource list|fences|claim|release``: the protected resources, and their fences."""
 
 from __future__ import annotations
 
@@ -6,14 +6,19 @@ from typing import Any
 
 import click
 
-from ..app import FencepostCommand, Session, current_session, run_async
+from ..app import FencepostCommand, confirm, current_session, dry_run_option, yes_option
 from ..output import Column, token_text
+from .status_notes import guarantee_warnings
 
+RELEASE_TIMEOUT_S = 300.0
+"""Deleting a large ledger is slow."""
+
+_TOKEN = Column("token", lambda row: token_text(row.get("token")))
 _COLUMNS = (
     Column.of("resource", "name"),
     Column.of("kind"),
     Column.of("guarantee"),
-    Column("token", lambda row: token_text(row.get("token"))),
+    _TOKEN,
     Column.of("holder"),
     Column.of("activation"),
     Column.of("error"),
@@ -27,12 +32,8 @@ _COLUMNS = (
     help="The fence of every resource, as the leader reads it there: token (incarnation.term), holder, activation.",
 )
 def fences() -> None:
-    run_async(lambda: _fences(current_session()))
-
-
-async def _fences(session: Session) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        answer = await client.call("resource.fences", {}, leader=True)
+    session = current_session()
+    answer = session.ask_leader("resource.fences")
     rows: list[dict[str, Any]] = [{"name": name, **each} for name, each in answer["resources"].items()]
     session.render.show("ResourceFenceList", {"items": rows}, _COLUMNS, rows="items")
 
@@ -42,7 +43,7 @@ _LIST_COLUMNS = (
     Column.of("kind"),
     Column.of("guarantee"),
     Column.of("activation"),
-    Column("token", lambda row: token_text(row.get("token"))),
+    _TOKEN,
     Column.of("pending"),
     Column.of("under way", "in_flight"),
     Column.of("dead"),
@@ -60,14 +61,12 @@ _LIST_COLUMNS = (
     "wait, are under way, dead or in doubt.",
 )
 def list_resources() -> None:
-    run_async(lambda: _list(current_session()))
-
-
-async def _list(session: Session) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        status = await client.call("status", {}, leader=True)
+    session = current_session()
+    status = session.ask_leader("status")
     rows: list[dict[str, Any]] = [{"name": name, **each} for name, each in sorted(status["resources"].items())]
     session.render.show("ResourceList", {"items": rows}, _LIST_COLUMNS, rows="items")
+    for warning in guarantee_warnings(status):
+        session.render.warning(warning)
 
 
 @click.command(
@@ -79,11 +78,40 @@ async def _list(session: Session) -> None:
 )
 @click.argument("name")
 def claim(name: str) -> None:
-    run_async(lambda: _claim(current_session(), name))
-
-
-async def _claim(session: Session, name: str) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        body = await client.call("resource.claim", {"name": name}, leader=True)
-    columns = (Column.of("resource"), Column("token", lambda row: token_text(row.get("token"))))
+    session = current_session()
+    body = session.ask_leader("resource.claim", name=name)
+    columns = (Column.of("resource"), _TOKEN)
     session.render.show("ResourceClaim", body, columns)
+
+
+@click.command(
+    cls=FencepostCommand,
+    examples=("fencepost resource release ledger --dry-run", "fencepost resource release ledger --yes"),
+    short_help="Take over the ledger of a deleted cluster.",
+    help="Free a resource that answers WRONG_CLUSTER because its ledger belongs to a cluster that no longer exists. "
+    "Run it against the new cluster. It deletes the old cluster's deduplication records and lane positions, and keeps "
+    "your data and the fence mode. Asks for the old cluster's id first.",
+)
+@click.argument("name")
+@dry_run_option
+@yes_option
+def release(name: str, dry_run: bool, yes: bool) -> None:
+    session = current_session()
+    body = session.ask_leader("resource.release", resource=name)
+    owner = body["owner"]
+    if owner is None:
+        session.render.notice(
+            f"nothing to release: no other cluster owns {name}. A cluster that was recreated with the same id "
+            "cannot be told from the old one; give it a new id"
+        )
+    else:
+        session.render.warning(
+            f"{name} belongs to cluster {owner}. After a release that cluster is refused there, and its operation "
+            "ids take effect again if they are resubmitted. Your data is kept"
+        )
+        if not dry_run:
+            if not yes:
+                confirm(f"Release {name}", cluster_id=owner)
+            body = session.ask_leader("resource.release", resource=name, owner=owner, timeout_s=RELEASE_TIMEOUT_S)
+    columns = (Column.of("resource"), Column.of("owner"), _TOKEN, Column.of("holder"), Column.of("released"))
+    session.render.show("ResourceRelease", {**body, "dry_run": dry_run}, columns)

@@ -31,6 +31,7 @@ from ..logs import configure_logging
 from ..offline import committed_state, counts_of, label_json, members_text, read_contents
 from ..output import Column
 from .cluster import parse_nodes
+from .status import STATUS_TIMEOUT_S, statuses
 
 if TYPE_CHECKING:
     from ...transport.client import Client
@@ -40,6 +41,7 @@ SAVE_TIMEOUT_S = 30.0
 TRIES = 3
 """A part that did not arrive is asked for again, and so is a node that is busy."""
 PAUSE_S = 1.0
+_APPLICATION = "the application's own: {size_bytes:,} bytes"
 
 
 # -- save -------------------------------------------------------------------------------------------
@@ -126,15 +128,12 @@ async def _save_online(session: Session, file: Path, source: str | None, force: 
 async def _leader(client: Client) -> str:
     """Where clients reach the leader: an endpoint that leads, or the address that it is known by."""
     await client.call("status", {}, leader=True)
-    answers = await client.call_all("status", {}, timeout_s=2.0)
+    answers = await statuses(client, STATUS_TIMEOUT_S)
     leading = {
         address: body for address, body in answers.items() if isinstance(body, dict) and body["role"] == "leader"
     }
     if leading:
         return max(leading, key=lambda address: int(leading[address]["term"]))
-    for body in answers.values():
-        if isinstance(body, dict) and body["leader_client_address"]:
-            return str(body["leader_client_address"])
     raise NoLeader("no leader to save from; nothing was written", next_step="fencepost status")
 
 
@@ -219,15 +218,18 @@ def _columns(session: Session) -> list[Column]:
 def inspect(file: Path) -> None:
     session = current_session()
     found = read_backup(RealDisk(), file.absolute())
-    machine = read_contents(backup_contents(RealDisk(), found), found.label.snapshot.last_index)
+    machine, application = read_contents(backup_contents(RealDisk(), found), found.label.snapshot.last_index)
     commands = counts_of(machine)
-    body = {**backup_json(found), "verified": True, "commands": commands}
+    body = {**backup_json(found), "verified": True, "commands": commands, "state_machine": application.summary}
     columns = [
         *_columns(session),
         Column("verified", lambda row: row["verified"]),
+        Column("state machine", lambda _: application.summary and _APPLICATION.format(**application.summary)),
         *(Column(f"commands of {name}", _counts(name)) for name in commands),
     ]
-    session.render.show("SnapshotInspect", body, columns, footer=() if commands else ["no commands are in it"])
+    session.render.show(
+        "SnapshotInspect", body, columns, footer=() if commands or application.summary else ["no commands are in it"]
+    )
 
 
 def _counts(resource: str) -> Any:
@@ -275,8 +277,12 @@ def restore(file: Path, directory: Path, node: str, nodes: str | None, incarnati
         read_state=lambda contents: read_contents(contents, found.label.snapshot.last_index),
     )
     others = [other for other in configuration.members if other != node]
-    again = _again(file, nodes, incarnation)
-    commands = [f"{again.format(folder=shlex.quote(f'DIR-of-{other}'), node=other)}" for other in others]
+    options = [*(["--nodes", nodes] if nodes else []), *(["--incarnation", str(incarnation)] if incarnation else [])]
+    source = f"./{file}" if str(file).startswith("-") else str(file)
+    commands = [
+        shlex.join(["fencepost", "snapshot", "restore", source, f"DIR-of-{other}", "--node", other, *options])
+        for other in others
+    ]
     commands.append("fencepost node start --config FILE")
     body = {
         "directory": str(made.path),
@@ -301,11 +307,3 @@ def restore(file: Path, directory: Path, node: str, nodes: str | None, incarnati
         footer += ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
     footer += [f"Let data_dir in the file of {node} be {directory}, then start it:", f"  {commands[-1]}"]
     session.render.show("SnapshotRestore", body, columns, footer=footer)
-
-
-def _again(file: Path, nodes: str | None, incarnation: int | None) -> str:
-    """The command for another node, with places for its folder and its id."""
-    words = f"fencepost snapshot restore {shlex.quote(str(file))} {{folder}} --node {{node}}"
-    if nodes is not None:
-        words += f" --nodes {shlex.quote(nodes)}"
-    return words if incarnation is None else f"{words} --incarnation {incarnation}"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from typing import Any
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,8 +13,15 @@ from ...raft.core.errors import FencepostError, NoEndpoint, NoLeader
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer
 from ..settings import DURATION, format_duration
-from .membership import member_lines, members_by, part_of, sent_snapshots, unlisted
+from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
 from .parameters import SettingType
+from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings
+
+if TYPE_CHECKING:
+    from ...transport.client import Client
+
+STATUS_TIMEOUT_S = 2.0
+"""The limit for one round of queries, so that a frozen node does not use up the whole timeout."""
 
 _COLUMNS = (
     Column.of("endpoint"),
@@ -51,23 +59,41 @@ def status(watch: bool, interval: int) -> None:
 
 
 async def _status(session: Session, watch: bool, interval_s: float) -> None:
-    async with session.client(timeout_s=2.0) as client:
+    async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
         while True:
-            answers = await client.call_all("status", {})
+            answers = await statuses(client)
             body = summarise(answers)
             if watch:
                 session.render.clear()
             show(session.render, body)
             if not watch:
-                raise_for(body, answers)
+                require_leader(answers)
                 return
             if session.render.closed:
                 return
             await asyncio.sleep(interval_s)
 
 
+async def statuses(client: Client, timeout_s: float | None = None) -> dict[str, Any]:
+    """The status or error of each endpoint, by address; then the leader's, if it is not among the endpoints."""
+    answers = await client.call_all("status", {}, timeout_s=timeout_s)
+    bodies = [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
+    leader = _leader(bodies, answers)
+    if leader is None or any(body["node_id"] == leader["node"] for body in bodies):
+        return answers
+    address = leader["address"]
+    if address and address not in answers:
+        # The address may be valid only inside the cluster's network; the leader then stays unconfirmed.
+        with contextlib.suppress(FencepostError):
+            found = await client.call("status", {}, endpoint=address, timeout_s=timeout_s)
+            if found["cluster_id"] == bodies[0]["cluster_id"]:
+                answers[address] = found
+    return answers
+
+
 def show(render: Renderer, body: Mapping[str, Any]) -> None:
     footer = [_leader_line(body), *member_lines(body["members"]), *_election_line(body), *_outbox_line(body)]
+    footer += blocked_lane_lines(body["blocked_lanes"])
     render.show("Status", body, _COLUMNS, rows="nodes", footer=footer)
     for warning in body["warnings"]:
         render.warning(warning)
@@ -76,14 +102,22 @@ def show(render: Renderer, body: Mapping[str, Any]) -> None:
 def summarise(answers: Mapping[str, Any]) -> dict[str, Any]:
     """The document of ``status``: a row per endpoint, and the leader as far as it is confirmed."""
     bodies = [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
-    members = members_by(bodies)
+    newest = best_informed(bodies)
+    members = members_by(newest)
     return {
         "leader": _leader(bodies, answers),
         "nodes": [_row(endpoint, answer, members) for endpoint, answer in answers.items()],
         "members": members,
         "last_election": _last_election(bodies),
         "outbox": _outbox(bodies),
-        "warnings": [*_warnings(bodies), *unlisted(bodies, members, list(answers))],
+        "blocked_lanes": blocked_lanes(newest),
+        "clock": newest.get("clock"),
+        "warnings": [
+            *_warnings(bodies),
+            *guarantee_warnings(newest),
+            *clock_warnings(newest),
+            *unlisted(bodies, members, list(answers)),
+        ],
     }
 
 
@@ -92,7 +126,7 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
         return {
             "endpoint": endpoint, "reachable": False, "node": None, "role": None, "part": None, "term": None,
             "leader": None, "commit": None, "applied": None, "snapshot_index": None, "activation": {},
-            "pending": None, "error": _said(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
+            "pending": None, "error": _failure(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
             "state_digest": None, "outbox": {},
         }  # fmt: skip
     resources = answer.get("resources") or {}
@@ -135,7 +169,7 @@ def _differences(digest: Mapping[str, Any] | None) -> list[str]:
     return [f"its state differs from another node's ({digest['differences']} times): fencepost explain STATE_DIVERGED"]
 
 
-def _said(endpoint: str, error: FencepostError) -> str:
+def _failure(endpoint: str, error: FencepostError) -> str:
     """What came of asking, without the address that stands beside it."""
     said = error.message.removeprefix(f"{endpoint} ").removeprefix("could not be reached: ")
     return said.replace("no endpoint answered status", "no answer")
@@ -213,41 +247,31 @@ def _retention_text(window_ns: int, ended_max: int) -> str:
 
 def _warnings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
     found: list[str] = []
-    for key, what in (
-        ("cluster_id", "the endpoints belong to different clusters"),
-        ("incarnation", "the nodes are of different incarnations of the cluster, and refuse each other"),
-        ("definitions_digest", "the nodes' resource and effect definitions differ"),
-    ):
-        groups: dict[str, list[str]] = {}
-        for body in bodies:
-            groups.setdefault(str(body.get(key, "")), []).append(str(body["node_id"]))
-        if len(groups) > 1:
-            found.append(f"{what}: " + "; ".join(f"{', '.join(nodes)} {value}" for value, nodes in groups.items()))
-    found += _different_settings(bodies)
-    for body in bodies:
-        disk = body.get("disk") or {}
-        if disk.get("low"):
-            reserve = "" if disk.get("reserve_held") else ", and the reserve is used up"
-            found.append(f"{body['node_id']} has {disk['free_bytes'] >> 20} MiB left on its disk{reserve}")
-    return found
-
-
-def _different_settings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
-    """What has to be alike in the files of all nodes, and is not."""
-    found = []
-    for key, what, text in (
-        # Each leader sets its own, so what is remembered would change with the leader.
-        ("retention_wanted", "[outbox] retention differs, and the leader's counts", _retention_wanted),
-        # A leader trusts its lease for its own election timeout, and others wait for theirs (S49).
-        ("timing", "[raft] times differ, and a leader may trust itself for longer than others wait", _timing_text),
-    ):
+    checks: tuple[tuple[str, str, Callable[[Any], str]], ...] = (
+        ("cluster_id", "the endpoints belong to different clusters", str),
+        ("incarnation", "the nodes are of different incarnations of the cluster, and refuse each other", str),
+        ("definitions_digest", "the nodes' resource and effect definitions differ", str),
+        # Each leader sets its own, so retention would change with the leader.
+        ("retention_wanted", "the nodes' [outbox] retention differs, and the leader's counts", _retention_wanted),
+        # A leader trusts its lease for its own election timeout, while the others wait for theirs.
+        (
+            "timing",
+            "the nodes' [raft] times differ, and a leader may trust itself for longer than others wait",
+            _timing_text,
+        ),
+    )
+    for key, what, text in checks:
         groups: dict[str, list[str]] = {}
         for body in bodies:
             if body.get(key) is not None:
                 groups.setdefault(text(body[key]), []).append(str(body["node_id"]))
         if len(groups) > 1:
-            different = "; ".join(f"{', '.join(nodes)} {value}" for value, nodes in groups.items())
-            found.append(f"the nodes' {what}: {different}")
+            found.append(f"{what}: " + "; ".join(f"{', '.join(nodes)} {value}" for value, nodes in groups.items()))
+    for body in bodies:
+        disk = body.get("disk") or {}
+        if disk.get("low"):
+            reserve = "" if disk.get("reserve_held") else ", and the reserve is used up"
+            found.append(f"{body['node_id']} has {disk['free_bytes'] >> 20} MiB left on its disk{reserve}")
     return found
 
 
@@ -260,25 +284,35 @@ def _timing_text(timing: Mapping[str, int]) -> str:
     return f"{format_duration(election)} with heartbeats of {format_duration(heartbeat)}"
 
 
-def raise_for(body: Mapping[str, Any], answers: Mapping[str, Any]) -> None:
-    """Raise NoEndpoint or NoLeader when that is what ``body`` says."""
+def require_answer(answers: Mapping[str, Any]) -> None:
+    """Raise NoEndpoint if every answer is an error."""
+    if all(isinstance(answer, FencepostError) for answer in answers.values()):
+        raise NoEndpoint(
+            "no node could be reached; nothing was sent",
+            tried=_tried(answers),
+            next_step="check --endpoints, and that the nodes run",
+        )
+
+
+def require_leader(answers: Mapping[str, Any]) -> dict[str, Any]:
+    """The summary of the answers. Raises NoEndpoint or NoLeader."""
+    require_answer(answers)
+    body = summarise(answers)
+    if body["leader"] is None or body["leader"]["gone"]:
+        raise NoLeader(
+            "no leader, and nothing can be committed until there is one",
+            tried=_tried(answers),
+            next_step="a majority of the voters must be up; start those that are down",
+        )
+    return body
+
+
+def _tried(answers: Mapping[str, Any]) -> list[str]:
     tried = []
     for endpoint, answer in answers.items():
         if isinstance(answer, FencepostError):
-            tried.append(f"{endpoint}  {_said(endpoint, answer)}")
+            tried.append(f"{endpoint}  {_failure(endpoint, answer)}")
         else:
             leader = f", last leader {answer['leader']}" if answer.get("leader") else ""
             tried.append(f"{endpoint}  up, {answer['role']} in term {answer['term']}{leader}")
-    if not any(row["reachable"] for row in body["nodes"]):
-        raise NoEndpoint(
-            "no node could be reached; nothing was sent",
-            tried=tried,
-            next_step="check --endpoints, and that the nodes run",
-        )
-    leader = body["leader"]
-    if leader is None or leader["gone"]:
-        raise NoLeader(
-            "no leader, and nothing can be committed until there is one",
-            tried=tried,
-            next_step="a majority of the voters must be up; start those that are down",
-        )
+    return tried

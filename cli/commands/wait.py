@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,14 +15,15 @@ from ..app import FencepostCommand, Session, UsageProblem, current_session, run_
 from ..output import Column
 from ..settings import did_you_mean
 from .command import get_command
-from .status import raise_for, summarise
+from .member import is_responsive, members_of
+from .status import STATUS_TIMEOUT_S, require_leader, statuses
 
 if TYPE_CHECKING:
     from ...transport.client import Client
 
 POLL_S = 0.1
-QUESTION_TIMEOUT_S = 2.0
-"""How long one round of questions may take: a frozen node must not eat the whole time."""
+ROUND_S = 3.0
+"""A node has caught up when it is less than this far behind the leader."""
 
 Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
 """Whether it holds now, and what was found."""
@@ -35,20 +37,27 @@ class Never(Exception):
     cls=FencepostCommand,
     examples=("fencepost wait --for ready --timeout 30s", "fencepost wait --for command=order-1001:done"),
     short_help="Wait until the cluster or a command is ready.",
-    help="Wait until something holds: leader (a confirmed one), ready (every required resource active "
-    "at a confirmed leader), applied=N (every reachable node has applied index N), "
-    "command=ID:done (it has ended, whichever way; "
-    "or a state: command=ID:succeeded). Exit code 8 when it does not within --timeout (default 30s); "
-    "3 or 4 when no node or no leader was there at the end.",
+    help="""Wait until a condition holds.
+
+\b
+leader             a leader is confirmed
+ready              and every required resource is active on it
+node=ID:caught-up  that member is up and has the committed log
+applied=N          every reachable node has applied index N
+command=ID:done    the command has ended, with any outcome
+command=ID:STATE   the command is in that state
+
+In a rolling restart, wait for node=ID:caught-up before stopping the next node. Exit code 8 if the condition does not
+hold within --timeout (default 30s); 3 or 4 if there was no node or no leader at that time.""",
 )
-@click.option("--for", "condition", required=True, metavar="WHAT", help="leader|ready|applied=N|command=ID:done")
+@click.option("--for", "condition", required=True, metavar="WHAT", help="The condition.")
 def wait(condition: str) -> None:
     probe = parse_condition(condition)
     run_async(lambda: _wait(current_session(), condition, probe))
 
 
 def parse_condition(text: str) -> Probe:
-    """The probe of ``leader``, ``ready``, ``applied=N`` or ``command=ID:STATE``. Raises UsageProblem."""
+    """The probe for a value of ``--for``. Raises UsageProblem."""
     what, _, value = text.partition("=")
     if text == "leader":
         return _leader
@@ -57,6 +66,8 @@ def parse_condition(text: str) -> Probe:
     if what == "applied" and value.isascii() and value.isdigit():
         return lambda client: _applied(client, int(value))
     identity, colon, state = value.rpartition(":")
+    if what == "node" and identity and state == "caught-up":
+        return CaughtUp(identity)
     if what == "command" and colon and identity and state:
         states = ("done", *(known.value for known in OperationState))
         if state not in states:
@@ -65,7 +76,9 @@ def parse_condition(text: str) -> Probe:
                 next_step=f"one of: {', '.join(states)}",
             )
         return lambda client: _command(client, identity, state)
-    raise UsageProblem(f"--for {text}: write leader, ready, applied=N or command=ID:done; nothing was sent")
+    raise UsageProblem(
+        f"--for {text}: write leader, ready, node=ID:caught-up, applied=N or command=ID:done; nothing was sent"
+    )
 
 
 async def _wait(session: Session, condition: str, probe: Probe) -> None:
@@ -94,22 +107,15 @@ async def _wait(session: Session, condition: str, probe: Probe) -> None:
     session.render.show("Wait", {"for": condition, "found": found}, [Column.of("for"), Column.of("found")])
 
 
-async def _status(client: Client) -> tuple[dict[str, Any], dict[str, Any]]:
-    answers = dict(await client.call_all("status", {}, timeout_s=QUESTION_TIMEOUT_S))
-    body = summarise(answers)
-    raise_for(body, answers)
-    return body, answers
-
-
 async def _leader(client: Client) -> tuple[bool, str]:
-    body, _ = await _status(client)
+    body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
     leader = body["leader"]
     word = "confirmed" if leader["confirmed"] else "unconfirmed"
     return leader["confirmed"], f"leader {leader['node']} in term {leader['term']}, {word}"
 
 
 async def _ready(client: Client) -> tuple[bool, str]:
-    body, _ = await _status(client)
+    body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
     leader = body["leader"]
     row = next((row for row in body["nodes"] if row["node"] == leader["node"]), None)
     if row is None or not leader["confirmed"]:
@@ -124,10 +130,43 @@ async def _ready(client: Client) -> tuple[bool, str]:
 
 
 async def _applied(client: Client, index: int) -> tuple[bool, str]:
-    body, _ = await _status(client)
+    body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
     members = [row for row in body["nodes"] if row["reachable"] and row["part"] in (None, "learner")]
     applied = {row["node"]: row["applied"] for row in members}
     return min(applied.values()) >= index, "applied " + ", ".join(f"{node}:{at}" for node, at in applied.items())
+
+
+class CaughtUp:
+    """Whether a member is up and keeps pace with the leader.
+
+    The commit index moves under load, so progress is judged in rounds (Raft thesis §4.2.1): the member must reach the
+    index at which a round began within :data:`ROUND_S`.
+    """
+
+    def __init__(self, node: str, now: Callable[[], float] = time.monotonic) -> None:
+        self._node = node
+        self._now = now
+        self._target = 0
+        self._began = float("-inf")
+
+    async def __call__(self, client: Client) -> tuple[bool, str]:
+        node = self._node
+        if self._now() - self._began > ROUND_S:
+            await members_of(client)  # A new leader knows the commit index only once it can serve a read.
+            self._target = (await client.call("status", {}, leader=True))["commit_index"]
+            self._began = self._now()
+        elapsed_s = self._now() - self._began
+        members = {row["node"]: row for row in (await members_of(client))["members"]}
+        if node not in members:
+            return False, f"{node} is not a member{did_you_mean(node, members)}"
+        # The leader remembers the match index of a node that has stopped: only an answer in this round counts.
+        if not is_responsive(members[node], within_s=elapsed_s):
+            return False, f"{node} does not answer the leader"
+        reached = members[node]["match_index"] or 0
+        for answer in (await client.call_all("status", {}, timeout_s=STATUS_TIMEOUT_S)).values():
+            if isinstance(answer, dict) and answer["node_id"] == node:
+                reached = min(reached, answer["applied_index"])
+        return reached >= self._target, f"{node} is at index {reached}; the commit index was {self._target}"
 
 
 async def _command(client: Client, identity: str, state: str) -> tuple[bool, str]:

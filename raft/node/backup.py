@@ -13,18 +13,17 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-import structlog
-
 from ..core.configuration import encode_configuration
 from ..core.entry import Snapshot
 from ..core.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ..core.snapshot import label_at
+from ..logs import get_logger
 from .calls import Reply, SlowQuery
 from .loop import RaftLoop
 from .reads import Consistency, LocalReads
 from .runner import BlockingRunner
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 SESSIONS_MAX = 2
 """Captures that may be open at once: what changes in the state meanwhile is kept twice, for each of them."""

@@ -12,14 +12,16 @@ from ..core.errors import CommandInvalid, NotFound, NotLeader
 from ..core.events import Role
 from ..core.progress import Progress, ProgressState
 from ..core.token import token_json
-from ..outbox.codec import json_or_text
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..values import json_or_text
 from .loop import RaftLoop
 from .members import configuration_json
 from .reads import Consistency
 
 LIST_LIMIT_MAX = 1000
+LIST_BYTES_MAX = 1 << 20
+"""A page ends once its results and errors reach this size, so that it fits in a frame."""
 LIST_SCAN_MAX = 50_000
 """Commands looked at in one call; a page may be short, ``next_after`` says where to go on."""
 
@@ -97,6 +99,7 @@ class NodeQueries:
             "snapshot_index": 0 if raft.snapshot is None else raft.snapshot.last_index,
             "peers": links,
             "disk": self._disk(),
+            "clock": self._loop.cluster_time.status(),
             "resources": resources,
             "undefined": {
                 name: len(waiting)
@@ -203,7 +206,6 @@ class NodeQueries:
             )
         body = self._summary(operation)
         body["payload"] = operation.payload.decode("utf-8", "replace")
-        body["place"] = operation.place
         body["not_before_ns"] = operation.not_before_ns or None
         body["deadline_ns"] = operation.deadline_ns or None
         body["next_try_ns"] = operation.next_try_ns or None
@@ -236,6 +238,7 @@ class NodeQueries:
             "state": operation.state.value,
             "index": operation.index,
             "term": operation.term,
+            "place": operation.place,
             "attempt": operation.attempt,
             "failures": operation.failures,
             "token": token_json(operation.token),
@@ -246,7 +249,8 @@ class NodeQueries:
         }
 
     def command_list(self, parameters: dict[str, Any]) -> dict[str, Any]:
-        state, resource, lane = (parameters.get(name) for name in ("state", "resource", "lane"))
+        state, resource, effect, lane = (parameters.get(name) for name in ("state", "resource", "effect", "lane"))
+        states = {state} if state else set(parameters.get("states") or ())
         if state and state not in {known.value for known in OperationState}:
             raise CommandInvalid(
                 f"no state {state!r}", next_step="one of: " + ", ".join(known.value for known in OperationState)
@@ -254,23 +258,25 @@ class NodeQueries:
         limit = max(1, min(int(parameters.get("limit") or 100), LIST_LIMIT_MAX))
         after = int(parameters.get("after_index") or 0)
         found: list[dict[str, Any]] = []
-        next_after = last = 0
+        next_after = last = size = 0
         operations = self._machine.in_order
         start = bisect_right(operations, after, key=lambda each: each.index)
         for position in range(start, len(operations)):
             operation = operations[position]
-            if len(found) == limit or position - start == LIST_SCAN_MAX:
+            if len(found) == limit or position - start == LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
                 next_after = last
                 break
             last = operation.index
             if self._machine.by_index.get(operation.index) is not operation:
                 continue  # It is forgotten, and the list not swept yet.
             if (
-                (not state or operation.state == state)
+                (not states or operation.state in states)
+                and (not effect or operation.effect == effect)
                 and (not resource or operation.resource == resource)
                 and (lane is None or operation.lane == lane)
             ):
                 found.append(self._summary(operation))
+                size += len(operation.result) + len(operation.error)
         return {"commands": found, "next_after": next_after}
 
     def events(self, parameters: dict[str, Any]) -> dict[str, Any]:

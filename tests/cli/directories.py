@@ -72,6 +72,6 @@ def make_backup(path: Path, data_dir: Path) -> BackupFile:
 
 def contents_of_entries() -> list[bytes]:
     """The contents of a snapshot of the committed entries."""
-    _, applier = machines()
+    _, _, applier = machines()
     applier.apply(outbox_entries()[:COMMITTED])
     return list(applier.capture())

@@ -158,6 +158,7 @@ class FakeNode:
         state: str | None = None,
         resource: str | None = None,
         lane: str | None = None,
+        **unknown_to_older_nodes: Any,
     ) -> dict[str, Any]:
         later = [found for found in self.cluster.commands.values() if found["index"] > after_index]
         # Pages of two looked at, whatever matches: a page may be short or empty.
@@ -201,23 +202,23 @@ class FakeNode:
 
     def call_command_cancel(self, **parameters: Any) -> dict[str, Any]:
         asked = parameters["id"] in self.cluster.under_way
-        return self._wish("requested" if asked else "cancelled", "dispatched" if asked else "cancelled", parameters)
+        return self._request("requested" if asked else "cancelled", "dispatched" if asked else "cancelled", parameters)
 
     def call_command_redrive(self, **parameters: Any) -> dict[str, Any]:
-        return self._wish("redriven", "committed", parameters)
+        return self._request("redriven", "committed", parameters)
 
     def call_command_resolve(self, **parameters: Any) -> dict[str, Any]:
-        return self._wish("resolved", "succeeded" if parameters["as"] == "done" else "dead", parameters)
+        return self._request("resolved", "succeeded" if parameters["as"] == "done" else "dead", parameters)
 
     def call_command_discard(self, **parameters: Any) -> dict[str, Any]:
-        return self._wish("discarded", "failed", parameters)
+        return self._request("discarded", "failed", parameters)
 
-    def _wish(self, did: str, state: str, parameters: dict[str, Any]) -> dict[str, Any]:
+    def _request(self, did: str, state: str, parameters: dict[str, Any]) -> dict[str, Any]:
         if self.cluster.leader != self.node_id:
             raise NotLeader("this node does not lead")
         if parameters["id"] in self.cluster.final:
             raise WrongState(f"command {parameters['id']!r} is succeeded: it can be cancelled no more")
-        self.cluster.wishes.append(parameters)
+        self.cluster.requests.append(parameters)
         return {
             "id": parameters["id"], "did": did, "definite": did != "requested", "state": state, "attempt": 1,
             "error": None,
@@ -227,6 +228,9 @@ class FakeNode:
         if name != "ledger":
             raise NotFound(f"the leader has no resource {name!r}")
         return {"resource": name, "token": TOKEN}
+
+    def call_resource_release(self, resource, owner=None):
+        return {"resource": resource, "owner": "c-old", "token": TOKEN, "holder": "n1/i/1", "released": bool(owner)}
 
     def call_resource_fences(self) -> dict[str, Any]:
         fence = {"kind": "sqlite", "guarantee": "fenced", "token": TOKEN, "holder": "n2/i/1", "error": ""}
@@ -254,7 +258,7 @@ class FakeCluster:
     """
 
     def __init__(self, *, leader: str = "n2", down: tuple[str, ...] = ()) -> None:
-        self.wishes: list[dict[str, Any]] = []
+        self.requests: list[dict[str, Any]] = []
         self.under_way: set[str] = set()
         self.final: set[str] = set()
         """Commands that nobody can decide about any more."""

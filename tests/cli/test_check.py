@@ -61,7 +61,7 @@ def test_lag_is_of_every_member_as_its_leader_knows_it(cluster: FakeCluster) -> 
     )  # fmt: skip
     cluster.members.silent.add("n3")
     code, found = rows(cluster, "lag")
-    assert (code, found["n3"]) == (8, (False, "never heard of; lacks 12 entries"))
+    assert (code, found["n3"]) == (8, (False, "never heard from; lacks 12 entries"))
     cluster.members.silent.clear()
     cluster.members.behind["n1"] = 7
     assert rows(cluster, "lag", "--entries", "7")[0] == 0

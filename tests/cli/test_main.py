@@ -57,7 +57,7 @@ SPECIFIED = {
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
     "debug storage-workload", "debug storage-recover",
-    "explain", "completion",
+    "explain", "completion", "resource release",
 }  # fmt: skip
 
 
@@ -68,6 +68,7 @@ def test_the_commands_of_this_version_are_there() -> None:
 def examples_of(path: tuple[str, ...]) -> list[str]:
     result = run(*path, "--help")
     assert result.exit_code == 0
+    assert run(*path, "-h").stdout == result.stdout
     head, _, rest = result.stdout.partition("\n\n")
     title, *examples = head.splitlines()
     assert title == "Examples:"

@@ -152,8 +152,8 @@ def test_remove_has_to_be_confirmed(cluster: FakeCluster) -> None:
     before = cluster.members.configuration
     result = run(*at(cluster, "member", "remove", "n1"))
     assert result.exit_code == 2
-    assert "removing n1 has to be confirmed; nothing was changed" in result.stderr
-    assert "fencepost member remove n1 --yes" in result.stderr
+    assert 'Remove n1" has to be confirmed; nothing was changed' in result.stderr
+    assert f"fencepost member remove n1 --endpoints {cluster.endpoints} --yes" in result.stderr
     assert cluster.members.configuration == before
 
 

@@ -33,7 +33,7 @@ def files(path: Path) -> dict[Path, bytes]:
     ("arguments", "says"),
     [
         (("cluster", "recover", "--data-dir", "n1", "--yes"), "--unsafe has to be given; nothing was changed"),
-        (RECOVER, "this has to be confirmed; nothing was changed"),
+        (RECOVER, "has to be confirmed; nothing was changed"),
         ((*RECOVER, "--nodes", "n2"), "--nodes is wrong"),
     ],
 )
@@ -67,7 +67,7 @@ def test_the_node_goes_on_alone(folder: Path) -> None:
 
 
 def test_the_cluster_id_has_to_be_typed(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fencepost.cli.commands.recover._is_terminal", lambda: True)
+    monkeypatch.setattr("fencepost.cli.app.at_terminal", lambda: True)
     wrong = run(*RECOVER, input="c2\n")
     assert (wrong.exit_code, "that is not the cluster's id; nothing was changed" in wrong.stderr) == (2, True)
     assert check_directory(folder / "n1").identity.incarnation == 1

@@ -303,7 +303,7 @@ def test_wait_sees_readiness_come(cluster: FakeCluster) -> None:
 
 
 def test_a_frozen_node_does_not_eat_the_time(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fencepost.cli.commands.wait.QUESTION_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("fencepost.cli.commands.wait.STATUS_TIMEOUT_S", 0.2)
     cluster.frozen.add("n3")
     code, body = run_json("wait", "--for", "ready", "--endpoints", cluster.endpoints, "--timeout", "60s")
     assert (code, body["found"]) == (0, "leader n2 in term 7; ledger:ACTIVE")
@@ -338,7 +338,7 @@ def test_wait_without_a_leader_or_endpoint() -> None:
 @pytest.mark.parametrize("text", ["lead", "applied=x", "applied=", "command=x", "command=:done", "command", "ready=1"])
 def test_wait_for_something_else_is_usage(text: str) -> None:
     result = run("wait", "--for", text)
-    assert (result.exit_code, "write leader, ready, applied=N or command=ID:done" in result.stderr) == (2, True)
+    assert (result.exit_code, "write leader, ready, node=ID:caught-up, applied=N" in result.stderr) == (2, True)
 
 
 def test_resource_fences(cluster: FakeCluster) -> None:

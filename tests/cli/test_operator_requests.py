@@ -17,7 +17,7 @@ S = 1_000_000_000
 def test_a_cancel_says_whether_it_is_certain(cluster: FakeCluster) -> None:
     code, body = run_json("command", "cancel", "a", "--note", "ordered twice", "--endpoints", cluster.endpoints)
     assert (code, body["did"], body["definite"], body["state"]) == (0, "cancelled", True, "cancelled")
-    assert (cluster.wishes[0]["id"], cluster.wishes[0]["note"]) == ("a", "ordered twice")
+    assert (cluster.requests[0]["id"], cluster.requests[0]["note"]) == ("a", "ordered twice")
     cluster.under_way.add("b")
     result = run("command", "cancel", "b", "--endpoints", cluster.endpoints)
     assert result.exit_code == 0
@@ -44,7 +44,7 @@ def test_a_decision_is_the_leaders_to_carry_out(
 ) -> None:
     code, body = run_json("command", *arguments, "--endpoints", cluster.endpoints)
     assert (code, body["did"]) == (0, did)
-    assert asked.items() <= cluster.wishes[0].items()
+    assert asked.items() <= cluster.requests[0].items()
 
 
 @pytest.mark.parametrize("word", ["cancel", "redrive", "discard"])
@@ -59,7 +59,7 @@ def test_what_is_in_another_state_is_6_and_nothing_was_changed(cluster: FakeClus
 )
 def test_a_resolution_needs_a_word_and_a_note(cluster: FakeCluster, arguments: tuple[str, ...]) -> None:
     assert run("command", "resolve", "a", *arguments, "--endpoints", cluster.endpoints).exit_code == 2
-    assert not cluster.wishes
+    assert not cluster.requests
 
 
 def test_resources_are_listed_and_claimed(cluster: FakeCluster) -> None:

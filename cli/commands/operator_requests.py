@@ -1,0 +1,207 @@
+"""``fencepost command cancel|redrive|resolve|discard``: operator requests, for one command or a selection."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import click
+
+from ...raft import values
+from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
+from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
+from ..output import Column
+from .command import filter_options, find_commands, get_command, list_columns
+from .request_batch import RequestBatch, Send
+
+_STATES = {
+    "cancel": ("committed", "dispatched", "retry-wait"),
+    "redrive": ("dead",),
+    "resolve": ("in-doubt", "dead"),
+    "discard": ("dead",),
+}
+"""The states in which each request is valid."""
+
+_COLUMNS = (
+    Column.of("id"),
+    Column.of("answer", "did"),
+    Column.of("definite"),
+    Column.of("state"),
+    Column.of("attempt"),
+    Column.of("error"),
+)
+
+_SELECTION_HELP = (
+    "\n\nGive an ID, or select commands with filters or --all. A selection asks for confirmation, and --timeout "
+    "applies to each of its requests. Exit code 6 if a command is in the wrong state."
+)
+
+_note = click.option("--note", default="", metavar="TEXT", help="The reason, recorded in the command's history.")
+
+
+def _selection(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the parameters that :func:`_run` takes."""
+    for add in (
+        yes_option,
+        dry_run_option,
+        click.option("--all", "everything", is_flag=True, help="Every command that the request applies to."),
+        filter_options(_STATES[command.__name__]),
+        click.argument("operation_id", metavar="[ID]", required=False),
+    ):
+        command = add(command)
+    return command
+
+
+@click.command(
+    cls=FencepostCommand,
+    examples=(
+        "fencepost command cancel order-1001 --note 'ordered twice'",
+        "fencepost command cancel --resource ledger --lane alice --dry-run",
+    ),
+    short_help="Cancel commands that have not ended.",
+    help="Cancel a command. The answer is definite if no attempt can have taken effect. Otherwise it is 'requested': "
+    "the command is cancelled once its attempt turns out not to have been applied." + _SELECTION_HELP,
+)
+@_selection
+@_note
+def cancel(note: str, **selection: Any) -> None:
+    _run("cancel", lambda client, each: client.cancel(each, note=note), **selection)
+
+
+@click.command(
+    cls=FencepostCommand,
+    examples=(
+        "fencepost command redrive order-1001",
+        "fencepost command redrive --resource ledger --note 'bank is back' --yes",
+    ),
+    short_help="Retry dead letters.",
+    help="Retry a dead letter under the same id. It keeps its history and moves to the end of its lane. Dead letters "
+    "of one lane keep the order in which they were submitted; if one is refused, those after it are skipped. If the "
+    "resource reports that a command was applied, it succeeds and the answer is 'resolved'." + _SELECTION_HELP,
+)
+@_selection
+@_note
+@click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
+def redrive(note: str, not_applied: bool, **selection: Any) -> None:
+    _run("redrive", lambda client, each: client.redrive(each, note=note, not_applied=not_applied), **selection)
+
+
+@click.command(
+    cls=FencepostCommand,
+    examples=(
+        "fencepost command resolve order-1001 --as done --note 'seen in the bank statement'",
+        "fencepost command resolve --resource ledger --as failed --note 'not in the bank statement' --dry-run",
+    ),
+    short_help="Record the outcome of commands in doubt.",
+    help="Record the outcome of a command in doubt, after you have checked the resource. Nothing is executed. done: "
+    "it succeeded. failed: it was not applied, and becomes a dead letter. A dead letter that was applied after all "
+    "can be resolved as done; filters select dead letters only with --state dead." + _SELECTION_HELP,
+)
+@_selection
+@click.option("--as", "outcome", type=click.Choice(["done", "failed"]), required=True, help="The outcome.")
+@click.option("--note", required=True, metavar="TEXT", help="Who checked, and where; recorded in the history.")
+@click.option("--result", default="", metavar="JSON", help="The result to record with --as done.")
+def resolve(outcome: str, note: str, result: str, **selection: Any) -> None:
+    try:
+        text = values.encode(values.parse(result, unique_keys=True)).decode() if result else ""
+    except values.InvalidValue as error:
+        raise CommandInvalid(f"--result: {error}; nothing was committed") from error
+    if outcome == "failed" and selection["state"] == "dead":
+        raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
+    states = _STATES["resolve"] if outcome == "done" and selection["operation_id"] else ("in-doubt",)
+    _run("resolve", lambda client, each: client.resolve(each, outcome, note=note, result=text), states, **selection)
+
+
+@click.command(
+    cls=FencepostCommand,
+    examples=(
+        "fencepost command discard order-1001 --note 'refunded by hand'",
+        "fencepost command discard --all --dry-run",
+    ),
+    short_help="Discard dead letters permanently.",
+    help="Discard a dead letter permanently: it counts as failed, and its lane continues." + _SELECTION_HELP,
+)
+@_selection
+@_note
+def discard(note: str, **selection: Any) -> None:
+    _run("discard", lambda client, each: client.discard(each, note=note), **selection)
+
+
+def _run(
+    verb: str,
+    send: Send,
+    states: Sequence[str] = (),
+    *,
+    operation_id: str | None,
+    state: str | None,
+    everything: bool,
+    dry_run: bool,
+    yes: bool,
+    **filters: Any,
+) -> None:
+    filtered = everything or any(value is not None for value in (state, *filters.values()))
+    if filtered == (operation_id is not None):
+        raise click.UsageError("give either an ID, or filters or --all")
+    if "" in filters.values():  # Probably an unset shell variable, which must not widen the selection.
+        raise click.UsageError("a filter is empty")
+    session = current_session()
+    states = [state] if state else states or _STATES[verb]
+    if operation_id is None:
+        rows, following = session.run(lambda client: find_commands(client, states, **filters))
+        if following is not None:
+            session.render.notice(f"more may match: --after-index {following}")
+    elif dry_run:
+        rows = [dict(session.run(lambda client: get_command(client, operation_id)))]
+        if rows[0]["state"] not in states:
+            raise WrongState(f"cannot {verb} command {operation_id!r}: it is {rows[0]['state']}")
+    else:
+        _send_one(session, send, operation_id)
+        return
+    if dry_run:
+        body = {"action": verb, "dry_run": True, "matched": len(rows), "items": rows}
+        footer = [f"would {verb} {_describe(rows)}; nothing was changed"]
+        session.render.show("CommandList", body, list_columns(session.render), rows="items", footer=footer)
+        return
+    if rows and not yes:
+        confirm(f"{verb.capitalize()} {_describe(rows)}")
+    _send_many(session, verb, RequestBatch(verb, rows, send))
+
+
+def _describe(rows: Sequence[dict[str, Any]]) -> str:
+    counts = Counter(f"{row['state']} on {row['resource']}" for row in rows)
+    return f"{len(rows):,} command{'' if len(rows) == 1 else 's'}" + (f" ({_tally(counts)})" if rows else "")
+
+
+def _tally(counts: Counter[str]) -> str:
+    return ", ".join(f"{count:,} {what}" for what, count in counts.most_common())
+
+
+def _send_one(session: Session, send: Send, operation_id: str) -> None:
+    show = values.suggested("command show", operation_id, "--history")
+    try:
+        body = session.run(lambda client: send(client, operation_id))
+    except OutcomeUnknown as error:
+        error.next_step = show
+        raise
+    session.render.show("CommandDecision", body, _COLUMNS)
+    if not body["definite"]:
+        session.render.warning(f"an attempt is under way or may have been applied; {show}")
+
+
+def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
+    try:
+        session.run(batch.run)
+    finally:  # An interrupted run also reports what it did.
+        items = list(batch.answers.values())
+        counts = Counter(item["did"] for item in items)
+        summary = f"{len(items):,} matched: {_tally(counts)}" if items else "no command matches"
+        body = {"action": verb, "dry_run": False, "matched": len(items), "counts": dict(counts), "items": items}
+        session.render.show("CommandDecisionList", body, _COLUMNS, rows="items", footer=[summary])
+    if counts["requested"]:
+        session.render.warning("'requested' is not definite: an attempt is under way or may have been applied")
+    if batch.errors:
+        error = next((each for each in batch.errors if isinstance(each, OutcomeUnknown)), batch.errors[0])
+        done = len(items) - counts["refused"] - counts["skipped"] - counts["unknown"]
+        error.message = f"{done:,} of {len(items):,} requests are known to be committed; {error.message}"
+        raise error

@@ -1,0 +1,70 @@
+"""Sends one operator request for each of many commands: lanes concurrently, each lane in order."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ...raft.core.errors import FencepostError, NotFound, Outcome, WrongState
+
+if TYPE_CHECKING:
+    from ...transport.client import Client
+
+CONCURRENT_LANES = 16
+
+Row = dict[str, Any]
+Send = Callable[["Client", str], Awaitable[Row]]
+
+
+class RequestBatch:
+    """``rows`` are from ``command.list``, in log order. ``answers`` is accurate whenever the run stops."""
+
+    def __init__(self, verb: str, rows: Sequence[Row], send: Send) -> None:
+        self.answers: dict[str, Row] = {
+            row["id"]: {key: row[key] for key in ("id", "state", "attempt")}
+            | {"did": "skipped", "definite": True, "error": None}
+            for row in rows
+        }
+        self.errors: list[FencepostError] = []
+        """Those that stopped the batch come first."""
+        if verb == "cancel":
+            # Last first: cancelling the head of a lane would let the next command execute.
+            rows = sorted(rows, key=lambda row: row.get("place") or row["index"], reverse=True)
+        lanes: dict[object, list[str]] = {}
+        for row in rows:
+            lanes.setdefault((row["resource"], row["lane"]) if row["lane"] else row["id"], []).append(row["id"])
+        self._lanes = iter(lanes.values())
+        self._verb = verb
+        self._send = send
+        self._stopped = False
+
+    async def run(self, client: Client) -> None:
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(CONCURRENT_LANES):
+                workers.create_task(self._work(client))
+
+    async def _work(self, client: Client) -> None:
+        for lane in self._lanes:
+            for operation_id in lane:
+                if self._stopped:
+                    return
+                if not await self._request(client, operation_id) and self._verb == "redrive":
+                    break  # The rest of the lane must not overtake it.
+
+    async def _request(self, client: Client, operation_id: str) -> bool:
+        answer = self.answers[operation_id]
+        answer.update(did="unknown", definite=False, state=None)
+        try:
+            answer.update(await self._send(client, operation_id))
+        except FencepostError as error:
+            answer["error"] = error.message
+            if error.outcome is not Outcome.UNKNOWN:
+                answer.update(did="refused", definite=True)
+            if isinstance(error, WrongState | NotFound):
+                self.errors.append(error)
+            else:  # Not about this command: the others would fail too.
+                self.errors.insert(0, error)
+                self._stopped = True
+            return False
+        return True

@@ -1,0 +1,73 @@
+"""What ``status`` reports under its table: blocked lanes, lowered guarantees and clock skew.
+
+Older nodes do not send these fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ...raft.values import suggested
+
+_REASONS = {
+    "in-doubt": "is in doubt",
+    "dead": "is a dead letter",
+    "unknown-effect": "has effect {effect!r}, which the leader does not define",
+    "expired": "is past its deadline",
+    "retrying": "is being retried after attempt {attempt}",
+}
+_ERROR_LENGTH_MAX = 200
+
+
+def blocked_lanes(status: Mapping[str, Any]) -> dict[str, Any]:
+    """The number of blocked lanes over all resources of a node, and those that it lists."""
+    found = {name: each.get("blocked_lanes", {}) for name, each in status.get("resources", {}).items()}
+    return {
+        "count": sum(each.get("count", 0) for each in found.values()),
+        "lanes": [{"resource": name, **lane} for name, each in found.items() for lane in each.get("lanes", ())],
+    }
+
+
+def blocked_lane_lines(blocked: Mapping[str, Any]) -> Iterator[str]:
+    if blocked["count"]:
+        yield f"blocked lanes: {blocked['count']:,}"
+    for lane in blocked["lanes"]:
+        reason = _REASONS.get(lane["reason"], "is {reason}").format(**lane)
+        error = f": {lane['error'][:_ERROR_LENGTH_MAX]!r}" if lane["error"] else ""
+        yield f"  {lane['resource']} lane {lane['lane']!r}, {lane['waiting']:,} waiting: {lane['id']} {reason}{error}"
+        if step := _next_step(lane):
+            yield f"    {step}"
+    if (more := blocked["count"] - len(blocked["lanes"])) > 0:
+        yield f"  and {more:,} more"
+
+
+def _next_step(lane: Mapping[str, Any]) -> str:
+    if lane["reason"] == "in-doubt":
+        return f"check the resource, then resolve it:  {suggested('command show', lane['id'], '--history')}"
+    if lane["reason"] == "dead":
+        return f"discard it, or fix the cause and run:  {suggested('command redrive', lane['id'])}"
+    if lane["reason"] == "unknown-effect":
+        return f"define the effect, or run:  {suggested('command cancel', lane['id'])}"
+    return ""
+
+
+def guarantee_warnings(status: Mapping[str, Any]) -> Iterator[str]:
+    for name, each in status.get("resources", {}).items():
+        if reason := each.get("guarantee_reason"):
+            yield f"the guarantee of resource {name} is {each['guarantee']}: {reason}"
+
+
+def clock_warnings(status: Mapping[str, Any]) -> Iterator[str]:
+    clock = status.get("clock", {})
+    for node in clock.get("skewed", ()):
+        skew_s = clock["skew_s"][node]
+        direction = "ahead of" if skew_s > 0 else "behind"
+        yield f"clock skew: {node} is {_span(skew_s)} {direction} the majority; check its time synchronisation"
+    if ahead_s := clock.get("ahead_s"):
+        yield f"clock skew: cluster time is {_span(ahead_s)} ahead of the nodes' clocks, and never goes back"
+
+
+def _span(seconds: float) -> str:
+    size, unit = next((each for each in ((86_400, "days"), (3600, "h")) if abs(seconds) >= each[0]), (1, "s"))
+    return f"{abs(seconds) / size:.1f} {unit}"
