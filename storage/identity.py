@@ -18,7 +18,7 @@ proves that everything else was.
 
 from __future__ import annotations
 
-import contextlib
+import errno
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -199,14 +199,16 @@ def make_root(disk: Disk, root: Path) -> None:
         while not is_directory(disk, place):
             missing.append(place)
             place = place.parent
+        # A process may have been killed between making `place` and syncing its name. If the parent
+        # is unreadable or read-only, an administrator made it, and not just now.
+        try:
+            disk.sync_directory(place.parent)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL):
+                raise
         for directory in reversed(missing):
             disk.make_directory(directory)
             disk.sync_directory(directory.parent)
-        if not missing:
-            # It may have been made by a process that was killed before it synced the name. Where the
-            # folder above may not be read, an administrator made it, and not just now.
-            with contextlib.suppress(PermissionError):
-                disk.sync_directory(root.parent)
     except OSError as error:
         raise disk_failure(error, "making", root) from error
 
