@@ -269,7 +269,7 @@ def _describe(resource: ResourceConfiguration) -> dict[str, Any]:
         "kind": resource.kind,
         "guarantee": resource.guarantee.value,
         "required": resource.required,
-        "max_attempts": resource.max_attempts,
+        "max_attempts": resource.max_attempts or 10,  # As 0.1.0 describes the default.
         "backoff_ns": resource.backoff_ns,
         "backoff_max_ns": resource.backoff_max_ns,
         "on_dead": resource.on_dead_name,

@@ -101,6 +101,11 @@ class NodeMetrics:
                      {(peer,): int(link["connected"]) for peer, link in links.items()}, ("peer",))  # fmt: skip
         behind = {(peer,): raft.log.last_index - progress.match_index for peer, progress in raft.progress.items()}
         yield _gauge("peer_behind_entries", "Entries that a follower lacks, as its leader knows.", behind, ("peer",))
+        clocks = loop.cluster_time.status()
+        skews = {(peer,): seconds for peer, seconds in clocks["skew_s"].items()}
+        yield _gauge("clock_skew_seconds", "How far a node's clock is ahead of the majority's.", skews, ("peer",))
+        ahead = {(): clocks["ahead_s"]}
+        yield _gauge("cluster_time_ahead_seconds", "How far cluster time is ahead of the majority's clocks.", ahead)
         yield _histogram("loop_lag_seconds", "How late the timer of the node's loop came.", {(): loop.lag})
         yield _gauge("loop_lag_max_seconds", "The longest of these since the node started.",
                      {(): loop.longest_lag_ns / 1e9})  # fmt: skip
@@ -229,6 +234,8 @@ class NodeMetrics:
                        ("resource",))  # fmt: skip
         yield _counter("would_reject", "Of what the resource has applied, what enforce would have refused.",
                        {(name,): each["would_reject"] for name, each in modes.items()}, ("resource",))  # fmt: skip
+        blocked = {(name,): each["blocked_lanes"]["count"] for name, each in status.items()}
+        yield _gauge("blocked_lanes", "Lanes whose first command holds up the others.", blocked, ("resource",))
         yield _gauge("resource_in_flight", "Attempts under way or not yet recorded.",
                      {(name,): each["in_flight"] for name, each in status.items()}, ("resource",))  # fmt: skip
 
