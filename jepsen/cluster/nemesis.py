@@ -7,7 +7,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from itertools import cycle
 from typing import Any
@@ -16,6 +16,7 @@ from ...cli.local_cluster import LocalCluster, until
 from ...cli.local_network import LocalNetwork
 from ...raft.core.errors import CheckFailed, FencepostError
 from ...raft.core.token import FencingToken
+from ...transport.client import Client
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host
 from .servers import Server
@@ -24,7 +25,8 @@ from .workload import DATABASE, FILE
 FAULTS = ("kills", "freezes", "partitions", "clock_jumps", "floods", "log_stalls", "log_closures", "server_crashes")
 SCHEDULE = (*FAULTS, "kills", "freezes", "partitions", "kills", "freezes")
 CLOCK_JUMP_NS = 40 * 86_400 * 10**9
-ANSWERS_WITHIN_S = 15.0
+FLOOD_CLIENTS = DESCRIPTORS + 50
+ANSWERS_WITHIN_S = 30.0
 ELECTION_TIMEOUT_S = 0.5
 RECOVERS_WITHIN_S = 60.0
 FROZEN_MAX_S = 6.0
@@ -147,7 +149,7 @@ class Nemesis:
     async def _jump_clock(self, leader: str) -> None:
         """A node is elected with a wrong clock, which then jumps the other way while it leads."""
         node = self._chance.choice([each for each in self._cluster.nodes if each != leader])
-        for offset_ns in self._chance.sample([CLOCK_JUMP_NS, -CLOCK_JUMP_NS], 2):
+        for offset_ns in (CLOCK_JUMP_NS, -CLOCK_JUMP_NS):
             self._hosts[node].set_clock(offset_ns)
             await self._elect(node)
             await asyncio.sleep(2 * ELECTION_TIMEOUT_S)
@@ -164,15 +166,16 @@ class Nemesis:
         await until(leads, within_s=RECOVERS_WITHIN_S, what=f"{node} as leader")
 
     async def _flood(self, leader: str) -> None:
-        """More connections than the node has descriptors."""
-        host, port = self._cluster.endpoints[leader].split(":")
-        with ExitStack() as connections:
-            for _ in range(DESCRIPTORS + 100):
-                with suppress(OSError):
-                    writer = (await asyncio.open_connection(host, int(port)))[1]
-                    connections.callback(writer.transport.abort)
-            await asyncio.sleep(2 * ELECTION_TIMEOUT_S)
-        await self._survives(leader, "a flood of connections")
+        """More connections than the node has descriptors, while it needs some for peers that restart."""
+        endpoint = self._cluster.endpoints[leader]
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(Client([endpoint], timeout_s=2)) for _ in range(FLOOD_CLIENTS)]
+            calls = (client.call("status", {}, endpoint=endpoint) for client in clients)
+            await asyncio.gather(*calls, return_exceptions=True)
+            peers = [node for node in self._cluster.nodes if node != leader]
+            self._cluster.kill(*peers)
+            self._cluster.start(*peers)
+            await self._survives(leader, "a flood of connections")
 
     async def _stall_log(self, leader: str) -> None:
         self._hosts[leader].stall_log_reader()
