@@ -140,7 +140,6 @@ def force_recovery(
     path: str | os.PathLike[str],
     configure: Callable[[Prospect], Configuration],
     *,
-    now_ns: int,
     incarnation: int = 0,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
@@ -148,7 +147,6 @@ def force_recovery(
     """Let the node of this stopped directory go on alone, and say from where it does.
 
     ``configure(prospect)`` gives the new configuration; it is not asked where an earlier run is completed.
-    ``now_ns`` is the wall clock, for the time of the entry.
     ``incarnation`` is the new one, 0 for the next. Raises DirectoryLocked, StorageFull and what :func:`look`
     raises; after any of it, it may be run again.
     """
@@ -169,7 +167,7 @@ def force_recovery(
         prospect = look(root, disk, incarnation=incarnation)
         underway = Recovering.read(disk, root)
         if underway is None:
-            underway = _begin(directory, prospect, configure(prospect), now_ns)
+            underway = _begin(directory, prospect, configure(prospect))
         if identity.incarnation < underway.incarnation:
             _append(directory, underway.entry)
             write_state(disk, root / INSTANCES, INSTANCES, {})
@@ -183,9 +181,9 @@ def force_recovery(
     return prospect
 
 
-def _begin(directory: DataDirectory, prospect: Prospect, configuration: Configuration, now_ns: int) -> Recovering:
+def _begin(directory: DataDirectory, prospect: Prospect, configuration: Configuration) -> Recovering:
     term = max(prospect.hard_state.term, prospect.last_term) + 1
-    time_ns = max(now_ns, prospect.last_time_ns)
+    time_ns = prospect.last_time_ns  # One machine's clock must not move cluster time.
     data = encode_configuration(configuration)
     entry = Entry(prospect.last_index + 1, term, int(EntryKind.CONFIGURATION), time_ns, data)
     underway = Recovering(prospect.incarnation, entry)

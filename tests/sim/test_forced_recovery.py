@@ -23,7 +23,6 @@ def test_the_leader_of_the_old_incarnation_is_refused_and_that_of_the_new_one_is
         force_recovery(
             DATA_DIRECTORY,
             lambda prospect: recovered_configuration(prospect.identity.node_id, {}, ()),
-            now_ns=0,
             disk=host.disk,
             entropy=host.chance.randbytes,
         )
