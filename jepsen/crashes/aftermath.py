@@ -12,68 +12,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from random import Random
 
-from .recording import Change, Directory, Image, Inode, NameChange, RecordingDisk, patched, renamed
+from ..sim.disk import Image, SimDisk
+from ..sim.inodes import SECTOR_BYTES, Change, Directory, Inode, Names, patched, rename
 
-SECTOR_BYTES = 512
 MIXED = 2
-"""How many disks chance makes at each place."""
-
-LOCK = "lock"
-
-Contents = Callable[[Inode], bytes]
-Names = Callable[[Directory], "dict[str, Inode | Directory]"]
+"""How many random power losses are tried at each place."""
 
 
-def aftermaths(disk: RecordingDisk, place: str) -> Iterator[tuple[str, Image]]:
-    """What may be left if everything stops now: how it came about, and the disk. ``place`` seeds chance."""
-    yield "kill", kill(disk)
-    yield "power", power(disk)
+def aftermaths(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
+    """Each disk that may be left if everything stops now, with its cause. ``place`` is the seed."""
+    yield "kill", disk.image()
+    yield "power", disk.after_power_loss().image()
     yield from _torn(disk)
-    yield from _dropped(disk)
-    yield from _names(disk)
+    for _, node in [("", disk.top), *disk.top.walk()]:
+        count = len(node.pending)
+        for missing in range(count):
+            if isinstance(node, Inode):
+                content = node.medium_with(node.pending[:missing] + node.pending[missing + 1 :])
+                yield f"drop {missing + 1} of {count}", _image(disk.top, {node: content}, {})
+            elif (names := _without(node, missing)) is not None:
+                yield f"name {missing + 1} of {count} undone", _image(disk.top, {}, {node: names})
     for number in range(MIXED):
-        yield f"mixed {number}", mixed(disk, Random(f"{place} {number}"))
+        yield f"mixed {number}", disk.after_power_loss(Random(f"{place} {number}")).image()
 
 
-def kill(disk: RecordingDisk) -> Image:
-    return image(disk, _cache, _seen)
-
-
-def power(disk: RecordingDisk) -> Image:
-    return image(disk, lambda inode: inode.medium, lambda directory: directory.synced)
-
-
-def image(disk: RecordingDisk, contents: Contents, names: Names) -> Image:
+def _image(
+    top: Directory, files: dict[Inode, bytes], names: dict[Directory, Names], *, power: bool = False, above: str = ""
+) -> Image:
+    """What a kill or a ``power`` loss leaves, with these ``files`` and ``names`` replaced."""
     found: Image = {}
-
-    def walk(above: str, directory: Directory) -> None:
-        for name, node in names(directory).items():
-            path = f"{above}/{name}"
-            if isinstance(node, Directory):
-                found[path] = None
-                walk(path, node)
-            else:
-                found[path] = b"" if name == LOCK else contents(node)
-
-    walk("", disk.top)
+    for name, node in names.get(top, top.synced if power else top.seen).items():
+        path = f"{above}/{name}"
+        if isinstance(node, Inode):
+            found[path] = files.get(node, node.medium if power else node.cache)
+        else:
+            found |= {path: None, **_image(node, files, names, power=power, above=path)}
     return found
 
 
-def _cache(inode: Inode) -> bytes:
-    return inode.cache
-
-
-def _seen(directory: Directory) -> dict[str, Inode | Directory]:
-    return directory.seen
-
-
-# -- the last write ---------------------------------------------------------------------------------
-
-
-def _torn(disk: RecordingDisk) -> Iterator[tuple[str, Image]]:
+def _torn(disk: SimDisk) -> Iterator[tuple[str, Image]]:
     if disk.last_write is None:
         return
     written, before, (offset, data) = disk.last_write
@@ -82,107 +62,17 @@ def _torn(disk: RecordingDisk) -> Iterator[tuple[str, Image]]:
     for cut in sorted({0, 1, size // 2, size // SECTOR_BYTES * SECTOR_BYTES, size - 1} & set(range(size))):
         for zeros in (b"", bytes(size - cut)):
             kind = f"torn {cut} of {size}{' and zeros' if zeros else ''}"
-            yield kind, _with(disk, written, patched(before, Change(offset, data[:cut] + zeros)))
-            left = patched(written.medium, Change(offset, data[:cut] + zeros))
-            yield f"{kind}, power", _with_power(disk, written, left)
+            part = Change(offset, data[:cut] + zeros)
+            yield kind, _image(disk.top, {written: patched(before, part)}, {})
+            yield f"{kind}, power", _image(disk.top, {written: patched(written.medium, part)}, {}, power=True)
 
 
-def _with(disk: RecordingDisk, changed: Inode, content: bytes) -> Image:
-    return image(disk, lambda inode: content if inode is changed else inode.cache, _seen)
-
-
-def _with_power(disk: RecordingDisk, changed: Inode, content: bytes) -> Image:
-    return image(disk, lambda inode: content if inode is changed else inode.medium, lambda directory: directory.synced)
-
-
-# -- one thing missing ------------------------------------------------------------------------------
-
-
-def _dropped(disk: RecordingDisk) -> Iterator[tuple[str, Image]]:
-    for inode in _files(disk.top):
-        for missing in range(len(inode.pending)):
-            content = inode.medium
-            for place, change in enumerate(inode.pending):
-                if place != missing:
-                    content = patched(content, change)
-            yield f"drop {missing + 1} of {len(inode.pending)}", _with(disk, inode, content)
-
-
-def _names(disk: RecordingDisk) -> Iterator[tuple[str, Image]]:
-    for changed in _directories(disk.top):
-        for missing in range(len(changed.pending)):
-            names = _without(changed, missing)
-            if names is not None:
-                kind = f"name {missing + 1} of {len(changed.pending)} undone"
-                yield kind, image(disk, _cache, _replacing(changed, names))
-
-
-def _replacing(changed: Directory, names: dict[str, Inode | Directory]) -> Names:
-    return lambda directory: names if directory is changed else directory.seen
-
-
-def _without(directory: Directory, missing: int) -> dict[str, Inode | Directory] | None:
-    """The names without one of the changes; None where a later one cannot be without it."""
+def _without(directory: Directory, missing: int) -> Names | None:
+    """The names without one pending change; None if a later change depends on it."""
     names = dict(directory.synced)
-    for place, change in enumerate(directory.pending):
-        if place == missing:
-            continue
+    for change in directory.pending[:missing] + directory.pending[missing + 1 :]:
         needed = change.gone or (change.name if change.node is None else "")
         if needed and needed not in names:
             return None
-        renamed(names, change)
+        rename(names, change)
     return names
-
-
-# -- by chance --------------------------------------------------------------------------------------
-
-
-def mixed(disk: RecordingDisk, chance: Random) -> Image:
-    """A loss of power that leaves of what was not synced some sectors, cuts and names."""
-    left: dict[int, bytes] = {}
-
-    def contents(inode: Inode) -> bytes:
-        if id(inode) not in left:
-            left[id(inode)] = _some(inode, chance)
-        return left[id(inode)]
-
-    def names(directory: Directory) -> dict[str, Inode | Directory]:
-        kept = dict(directory.synced)
-        change: NameChange
-        for change in directory.pending:
-            if chance.random() < 0.5:
-                renamed(kept, change)
-        return kept
-
-    return image(disk, contents, names)
-
-
-def _some(inode: Inode, chance: Random) -> bytes:
-    content = inode.medium
-    for offset, data in inode.pending:
-        if data is None:
-            if chance.random() < 0.5:
-                content = patched(content, Change(offset, None))
-            continue
-        for start in range(0, len(data), SECTOR_BYTES):
-            if chance.random() < 0.5:
-                content = patched(content, Change(offset + start, data[start : start + SECTOR_BYTES]))
-    return content
-
-
-# -- walking ----------------------------------------------------------------------------------------
-
-
-def _files(top: Directory) -> list[Inode]:
-    found: list[Inode] = []
-    for directory in _directories(top):
-        found += [node for node in directory.seen.values() if isinstance(node, Inode)]
-    return found
-
-
-def _directories(top: Directory) -> list[Directory]:
-    found = [top]
-    for node in top.seen.values():
-        if isinstance(node, Directory):
-            found += _directories(node)
-    return found

@@ -11,12 +11,12 @@ from typing import NamedTuple
 from ...raft.core.entry import Entry, EntryKind, HardState
 from ...raft.core.errors import FencepostError, StorageError
 from ...raft.core.events import Persist
+from ..sim.disk import Image, SimDisk
 from ..sim.quiet import logging_to
-from .aftermath import aftermaths, power
+from .aftermath import aftermaths
 from .judge import Known, Opened, judge, known_after, leftovers, match, opened, refusal
 from .life import Life, little_in_advance
 from .plan import FIRST_TIME_NS, State, Write, make_plan, written
-from .recording import Image, RecordingDisk
 
 ROOT = Path("/data/n1")
 PROBLEMS_KEPT = 20
@@ -58,7 +58,7 @@ class Explorer:
     def live(self, seed: int, steps: int) -> None:
         """Live one plan and judge what every crash of it leaves."""
         plan = make_plan(seed, steps)
-        disk = RecordingDisk({"/data": None})
+        disk = SimDisk({"/data": None})
         acknowledged, instance_id, boundary = 0, "", 0
 
         def acknowledge(count: int, what: str) -> None:
@@ -80,7 +80,7 @@ class Explorer:
                     if self._first % self._every == 0:
                         self._recover(image, known, (seed, acknowledged), f"{place}: {kind}")
 
-        disk.between = between
+        disk.after_step = between
         with _quiet(), little_in_advance():
             Life(plan, disk, ROOT, acknowledge).run()
 
@@ -105,7 +105,7 @@ class Explorer:
 
     def _recover(self, image: Image, known: Known, moment: tuple[int, int], place: str) -> None:
         """Open what is left, judge it, and write one thing more; cut off in between, judge that, too."""
-        disk = RecordingDisk(image)
+        disk = SimDisk(image)
         expected = (known._replace(more_openings=1), "recovering")
 
         def between(operation: str) -> None:
@@ -113,14 +113,14 @@ class Explorer:
             now, phase = expected
             for kind, left in aftermaths(disk, place):
                 if self._is_new(left, (*moment, phase), f"again-{kind}"):
-                    self._tell(f"{place}, then {operation}: {kind}", judge(RecordingDisk(left), ROOT, now))
+                    self._tell(f"{place}, then {operation}: {kind}", judge(SimDisk(left), ROOT, now))
 
         def expect(states: tuple[State, ...], phase: str) -> None:
             nonlocal expected
             expected = (Known(states, found.directory.instance_id), f"{phase} {number}")
 
         if self._again_every and self._first % self._again_every == 0:
-            disk.between = between
+            disk.after_step = between
         try:
             with opened(disk, ROOT) as found:
                 number, problems = match(found, known)
@@ -136,8 +136,8 @@ class Explorer:
         except FencepostError as error:
             self._tell(place, [refusal(error)])
             return
-        disk.between = lambda operation: None
-        self._tell(f"{place}, and opened again", judge(RecordingDisk(power(disk)), ROOT, expected[0]))
+        disk.after_step = lambda operation: None
+        self._tell(f"{place}, and opened again", judge(disk.after_power_loss(), ROOT, expected[0]))
 
 
 def _quiet() -> AbstractContextManager[None]:

@@ -18,12 +18,12 @@ from ...raft.core.entry import Entry
 from ...raft.core.errors import FencepostError
 from ...raft.core.token import FencingToken
 from ...storage.disk import RealDisk
+from ..sim.disk import Image
 from ..sim.quiet import logging_to
 from .explore import Explorer, probed, write_on
 from .judge import Known, judge, judge_resource, known_after, leftovers, match, opened, refusal
 from .life import Life, Resource, little_in_advance
 from .plan import Claim, make_plan
-from .recording import Image
 
 NODE, LEDGER = "n1", "ledger.db"
 

@@ -1,327 +1,304 @@
-"""A disk in memory that keeps only what was synced, and fails where it is told to.
+"""A disk in memory that keeps only what was synced and fails on request. The real stores run on it.
 
-The same interface as the real one (:mod:`fencepost.storage.disk`), so the real stores run on it. It is
-changed in place: by :meth:`SimDisk.kill` (the process died, the cache lives on) and by
-:meth:`SimDisk.lose_power` (only what was synced is left, and of the rest what chance leaves).
-
-Every operation that changes something is counted. At the one that :meth:`SimDisk.end_at` names the
-process ends in the middle of what it does, which is how it is cut off within a write or a start.
+The simulation, the crash explorer and the storage tests all use it; :mod:`.inodes` has its durability rules.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
+from threading import RLock
+from typing import NamedTuple
 
 from ...storage.disk import Buffer
 from .agenda import ProcessEnded
-from .inodes import Directory, Inode, NameChange, copy_tree, image_of
+from .inodes import Change, Directory, Inode, NameChange
 
 NO_LIMIT = 1 << 60
+OPERATIONS = frozenset(
+    {"make_directory", "sync_directory", "create", "rename", "unlink", "read", "write", "truncate", "sync", "sync_data"}
+)
+
+Image = dict[str, bytes | None]
+"""A whole disk by path: the content of a file, None for a directory. A directory comes before its contents."""
+
+
+class LastWrite(NamedTuple):
+    inode: Inode
+    before: bytes
+    change: Change
+
+
+def _error(code: int, *path: Path) -> OSError:
+    return OSError(code, os.strerror(code), *map(str, path))
 
 
 class SimDisk:
-    """:class:`fencepost.storage.disk.Disk` of one node; it outlives the node's processes."""
+    """:class:`fencepost.storage.disk.Disk` of one node; it outlives the node's processes. Thread-safe."""
 
-    def __init__(self) -> None:
-        self.operations = 0
-        """Operations so far that change or read anything."""
+    def __init__(self, image: Image | None = None) -> None:
+        self.top = Directory()
+        self.calls: Counter[str] = Counter()
         self.capacity_bytes = NO_LIMIT
-        """Of all files together; a write takes what still fits (S11)."""
+        """Of all files together; a write takes what still fits."""
         self.write_bytes_max = NO_LIMIT
-        """A write takes at most this many bytes at a time (S13)."""
+        """A longer write is a short write."""
         self.broken: dict[str, int] = {}
         """Operations that always fail, with their errno."""
-        self._top = Directory()
-        self._used_bytes = 0
-        self._locked: dict[Path, None] = {}
-        self._generation = 0
-        """Raised with every end of a process: what that process had open is of no use any more."""
-        self._calls: dict[str, int] = {}
+        self.after_step: Callable[[str], None] = lambda operation: None
+        """Called after every operation that changes something."""
+        self.last_write: LastWrite | None = None
+        """Set if the last change was a write."""
+        self.locked: set[Path] = set()
+        self.process = 0
+        """Incremented when a process ends, which invalidates its open files."""
+        self.mutex = RLock()
         self._faults: dict[tuple[str, int], int] = {}
-        self._end_at = 0
+        self._end_in = 0
         self._on_end: Callable[[], None] = lambda: None
+        directories = {"": self.top}
+        for path, content in (image or {}).items():
+            above, _, name = path.rpartition("/")
+            node = directories.setdefault(path, Directory()) if content is None else Inode(content)
+            directories[above].seen[name] = directories[above].synced[name] = node
 
-    # -- what the world does to it ------------------------------------------------------------------
+    # -- faults -------------------------------------------------------------------------------------
 
     def fail(self, operation: str, nth: int = 1, code: int = errno.EIO) -> None:
-        """Let the nth call from now on (1: the next) of ``operation``, a method's name, fail with an errno.
-
-        A sync that fails calls its pages clean all the same: the next one succeeds over the hole (S12).
-        """
-        self._faults[operation, self._calls.get(operation, 0) + nth] = code
+        """Let the nth call of ``operation`` from now (1: the next) fail with an errno."""
+        assert operation in OPERATIONS, operation
+        self._faults[operation, self.calls[operation] + nth] = code
 
     def end_at(self, nth: int, on_end: Callable[[], None]) -> None:
-        """End the process at the nth operation from now on (1: before the next one does anything).
-
-        ``on_end`` is called first; then :class:`ProcessEnded` is raised out of the operation.
-        """
-        self._end_at = self.operations + nth
-        self._on_end = on_end
+        """Before the nth operation from now, call ``on_end`` and raise :class:`ProcessEnded`."""
+        self._end_in, self._on_end = nth, on_end
 
     def never_mind_the_end(self) -> None:
-        """Take back :meth:`end_at`."""
-        self._end_at = 0
+        """Cancel :meth:`end_at`."""
+        self._end_in = 0
 
     def kill(self) -> None:
-        """The process is gone, and with it its locks. What it wrote stays in the cache of the system."""
-        self._generation += 1
-        self._locked.clear()
-        self._end_at = 0
+        """End the process and release its locks. What it did not sync stays in the cache, and stays pending."""
+        self.process += 1
+        self.locked = set()
+        self._end_in = 0
 
     def lose_power(self, chance: Random | None) -> None:
-        """Only what was synced is left. With ``chance``, of what was not synced some sectors, cuts and names."""
+        """Leave what was synced and, with ``chance``, some of the pending sectors, truncations and names."""
         self.kill()
-        self._top = image_of(self._top, chance)
-        self._used_bytes = self._count_bytes()
-
-    def copy(self) -> SimDisk:
-        """A backup of all files as they are now, as another disk."""
-        disk = SimDisk()
-        disk._top = copy_tree(self._top)
-        disk._used_bytes = self._used_bytes
-        return disk
+        self.top = self.top.after_power_loss(chance)
 
     def restore(self, backup: SimDisk) -> None:
-        """Put back what a backup holds, in place of everything."""
         self.kill()
-        self._top = copy_tree(backup._top)
-        self._used_bytes = backup._used_bytes
+        self.top = backup.top.clone()
 
     def wipe(self) -> None:
-        """A new, empty disk."""
-        self.kill()
-        self._top = Directory()
-        self._used_bytes = 0
+        self.restore(SimDisk())
 
-    def files(self) -> list[Path]:
-        """Every file, in the order of their names."""
-
-        def walk(path: Path, directory: Directory) -> list[Path]:
-            found: list[Path] = []
-            for name, child in sorted(directory.seen.items()):
-                found += walk(path / name, child) if isinstance(child, Directory) else [path / name]
-            return found
-
-        return walk(Path("/"), self._top)
+    def poke(self, path: Path, content: bytes) -> None:
+        """Damage: replace a file's content in the cache and on the medium."""
+        inode = self._inode(path)
+        inode.cache = inode.medium = content
+        inode.pending.clear()
 
     def rot(self, path: Path, offset: int, mask: int = 0x40) -> None:
-        """Flip bits of one byte, on the medium and in the cache: damage, not a write."""
+        """Damage: flip bits of one byte in the cache and on the medium."""
         inode = self._inode(path)
-        for content in (inode.cache, inode.medium):
-            if offset < len(content):
-                content[offset] ^= mask
+        inode.cache, inode.medium = (
+            content[:offset] + bytes(byte ^ mask for byte in content[offset : offset + 1]) + content[offset + 1 :]
+            for content in (inode.cache, inode.medium)
+        )
+
+    # -- copies and inspection ----------------------------------------------------------------------
+
+    def after_kill(self) -> SimDisk:
+        """Another disk, as :meth:`kill` would leave this one."""
+        disk = SimDisk()
+        with self.mutex:
+            disk.restore(self)
+        return disk
+
+    def after_power_loss(self, chance: Random | None = None) -> SimDisk:
+        """Another disk, as :meth:`lose_power` would leave this one."""
+        disk = SimDisk()
+        with self.mutex:
+            disk.top = self.top.after_power_loss(chance)
+        return disk
+
+    def copy(self) -> SimDisk:
+        """A backup: the files as they read now, all durable."""
+        return SimDisk(self.image())
+
+    def image(self) -> Image:
+        with self.mutex:
+            return {path: node.cache if isinstance(node, Inode) else None for path, node in self.top.walk()}
+
+    def files(self) -> list[Path]:
+        return sorted(Path(path) for path, content in self.image().items() if content is not None)
 
     @property
     def used_bytes(self) -> int:
-        return self._used_bytes
+        return sum(len(content) for content in self.image().values() if content)
 
     @property
     def capacity_left(self) -> int:
-        return self.capacity_bytes - self._used_bytes
+        return NO_LIMIT if self.capacity_bytes == NO_LIMIT else max(0, self.capacity_bytes - self.used_bytes)
 
-    # -- steps --------------------------------------------------------------------------------------
-
-    def begin(self, operation: str) -> None:
-        self.operations += 1
-        if self.operations == self._end_at:
-            self._on_end()
-            raise ProcessEnded
-        calls = self._calls
-        calls[operation] = number = calls.get(operation, 0) + 1
-        if self._faults or self.broken:
-            code = self._faults.pop((operation, number), 0) or self.broken.get(operation, 0)
-            if code:
-                raise OSError(code, os.strerror(code))
-
-    def grow(self, by: int) -> None:
-        self._used_bytes += by
-
-    def _count_bytes(self) -> int:
-        return sum(len(self._inode(path).cache) for path in self.files())
-
-    def _node(self, path: Path) -> Inode | Directory:
-        node: Inode | Directory = self._top
+    def node(self, path: Path) -> Inode | Directory:
+        node: Inode | Directory = self.top
         for part in path.parts[1:]:
             if not isinstance(node, Directory):
-                raise NotADirectoryError(errno.ENOTDIR, "not a directory", str(path))
-            found = node.seen.get(part)
-            if found is None:
-                raise FileNotFoundError(errno.ENOENT, "no such file", str(path))
-            node = found
+                raise _error(errno.ENOTDIR, path)
+            if (child := node.seen.get(part)) is None:
+                raise _error(errno.ENOENT, path)
+            node = child
         return node
 
     def _directory(self, path: Path) -> Directory:
-        node = self._node(path)
-        if not isinstance(node, Directory):
-            raise NotADirectoryError(errno.ENOTDIR, "not a directory", str(path))
+        if not isinstance(node := self.node(path), Directory):
+            raise _error(errno.ENOTDIR, path)
         return node
 
     def _inode(self, path: Path) -> Inode:
-        node = self._node(path)
-        if not isinstance(node, Inode):
-            raise IsADirectoryError(errno.EISDIR, "a directory", str(path))
+        if not isinstance(node := self.node(path), Inode):
+            raise _error(errno.EISDIR, path)
         return node
 
     # -- the Disk protocol --------------------------------------------------------------------------
 
+    @contextmanager
+    def step(self, operation: str, on_failure: Callable[[], None] = lambda: None) -> Iterator[None]:
+        """One operation: injected faults before it, ``after_step`` after it."""
+        with self.mutex:
+            self._end_in -= 1
+            if not self._end_in:
+                self._on_end()
+                raise ProcessEnded
+            self.calls[operation] += 1
+            if code := self._faults.pop((operation, self.calls[operation]), 0) or self.broken.get(operation):
+                on_failure()
+                raise _error(code)
+            self.last_write = None
+            yield
+            if operation != "read":
+                self.after_step(operation)
+
+    def _create(self, operation: str, path: Path, node: Inode | Directory) -> None:
+        with self.step(operation):
+            parent = self._directory(path.parent)
+            if path.name in parent.seen:
+                raise _error(errno.EEXIST, path)
+            parent.change(NameChange(path.name, node))
+
     def list_directory(self, path: Path) -> list[str]:
-        return list(self._directory(path).seen)
+        with self.mutex:
+            return list(self._directory(path).seen)
 
     def make_directory(self, path: Path) -> None:
-        self.begin("make_directory")
-        parent = self._directory(path.parent)
-        if path.name in parent.seen:
-            raise FileExistsError(errno.EEXIST, "exists", str(path))
-        parent.change(NameChange(path.name, Directory()))
+        self._create("make_directory", path, Directory())
 
     def sync_directory(self, path: Path) -> None:
         directory = self._directory(path)
-        try:
-            self.begin("sync_directory")
-        except OSError:
+        with self.step("sync_directory", directory.pending.clear):
+            directory.synced = dict(directory.seen)
             directory.pending.clear()
-            raise
-        directory.synced = dict(directory.seen)
-        directory.pending.clear()
 
     def read(self, path: Path) -> bytes:
-        self.begin("read")
-        return bytes(self._inode(path).cache)
+        with self.step("read"):
+            return self._inode(path).cache
 
     def read_at(self, path: Path, offset: int, length: int) -> bytes:
-        self.begin("read_at")
-        return bytes(self._inode(path).cache[offset : offset + length])
+        return self.read(path)[offset : offset + length]
 
     def size(self, path: Path) -> int:
         return len(self._inode(path).cache)
 
     def free_bytes(self, path: Path) -> int:
-        return max(0, self.capacity_left)
+        self.node(path)
+        return self.capacity_left
 
     def open(self, path: Path, *, create: bool) -> SimFile:
-        if not create:
-            return SimFile(self, self._inode(path), self._generation)
-        self.begin("create")
-        parent = self._directory(path.parent)
-        if path.name in parent.seen:
-            raise FileExistsError(errno.EEXIST, "exists", str(path))
-        inode = Inode()
-        parent.change(NameChange(path.name, inode))
-        return SimFile(self, inode, self._generation)
+        if create:
+            self._create("create", path, Inode())
+        return SimFile(self, self._inode(path))
 
     def rename(self, source: Path, target: Path) -> None:
         assert source.parent == target.parent, "only renames within one directory are modelled"
-        self.begin("rename")
-        parent = self._directory(source.parent)
-        if source.name not in parent.seen:
-            raise FileNotFoundError(errno.ENOENT, "no such file", str(source))
-        self._forget(parent.seen.get(target.name))
-        parent.change(NameChange(target.name, parent.seen[source.name], gone=source.name))
+        with self.step("rename"):
+            self._directory(source.parent).change(NameChange(target.name, self.node(source), gone=source.name))
 
     def unlink(self, path: Path) -> None:
-        self.begin("unlink")
-        parent = self._directory(path.parent)
-        if path.name not in parent.seen:
-            raise FileNotFoundError(errno.ENOENT, "no such file", str(path))
-        self._forget(parent.seen[path.name])
-        parent.change(NameChange(path.name, None))
-
-    def _forget(self, node: Inode | Directory | None) -> None:
-        if isinstance(node, Inode):
-            self._used_bytes -= len(node.cache)
+        with self.step("unlink"):
+            self._inode(path)
+            self._directory(path.parent).change(NameChange(path.name, None))
 
     def lock(self, path: Path, note: str) -> SimLock:
-        """The note is not kept: it names a process of the machine that the simulation runs on."""
-        if path in self._locked:
-            raise BlockingIOError(errno.EWOULDBLOCK, "locked", str(path))
-        parent = self._directory(path.parent)
-        if path.name not in parent.seen:
-            parent.change(NameChange(path.name, Inode()))
-        self._locked[path] = None
-        return SimLock(self, path, self._generation)
+        """The note is dropped: it names a real process, which would make runs of one seed differ."""
+        with self.step("lock"):
+            locked, parent = self.locked, self._directory(path.parent)
+            if path in locked:
+                raise _error(errno.EWOULDBLOCK, path)
+            if path.name not in parent.seen:
+                parent.change(NameChange(path.name, Inode()))
+            locked.add(path)
+        return SimLock(locked, path)
 
-    def release(self, path: Path, generation: int) -> None:
-        if generation == self._generation:
-            self._locked.pop(path, None)
 
-    def check_alive(self, generation: int) -> None:
-        if generation != self._generation:
-            raise AssertionError("a process that has ended uses the disk")
+class SimLock(NamedTuple):
+    locked: set[Path]
+    path: Path
+
+    def release(self) -> None:
+        self.locked.discard(self.path)
 
 
 class SimFile:
     """:class:`fencepost.storage.disk.File`, as one process has it open."""
 
-    __slots__ = ("_disk", "_generation", "_inode")
-
-    def __init__(self, disk: SimDisk, inode: Inode, generation: int) -> None:
+    def __init__(self, disk: SimDisk, inode: Inode) -> None:
         self._disk = disk
-        self._inode = inode
-        self._generation = generation
+        self._opened: Inode | None = inode
+        self._process = disk.process
+
+    @property
+    def _inode(self) -> Inode:
+        assert self._process == self._disk.process, "a process that has ended uses the disk"
+        assert self._opened is not None, "the file is closed"
+        return self._opened
 
     def write_at(self, offset: int, buffers: Sequence[Buffer]) -> int:
-        disk, inode = self._disk, self._inode
-        disk.check_alive(self._generation)
-        disk.begin("write_at")
-        data = b"".join(buffers)
-        size = len(inode.cache)
-        growth = offset + len(data) - size
-        if len(data) > disk.write_bytes_max or growth > disk.capacity_left:
-            fits = max(0, size - offset) + max(0, disk.capacity_left)
-            taken = min(len(data), disk.write_bytes_max, fits)
-            if not taken:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            data = data[:taken]
-            growth = offset + taken - size
-        inode.write(offset, data)
-        if growth > 0:
-            disk.grow(growth)
-        return len(data)
+        disk, inode, data = self._disk, self._inode, b"".join(buffers)
+        with disk.step("write"):
+            taken = min(len(data), disk.write_bytes_max, max(0, len(inode.cache) - offset) + disk.capacity_left)
+            if data and not taken:
+                raise _error(errno.ENOSPC)
+            disk.last_write = LastWrite(inode, inode.cache, Change(offset, data[:taken]))
+            inode.change(disk.last_write.change)
+        return taken
 
     def truncate(self, size: int) -> None:
-        disk, inode = self._disk, self._inode
-        disk.check_alive(self._generation)
-        disk.begin("truncate")
-        disk.grow(size - len(inode.cache))
-        inode.cut(size)
+        with self._disk.step("truncate"):
+            self._inode.change(Change(size, None))
 
     def sync_data(self) -> None:
-        # That fdatasync makes a cut durable is promised nowhere.
-        self._sync("sync_data", cuts=False)
+        self._sync("sync_data", metadata=False)
 
     def sync(self) -> None:
-        self._sync("sync", cuts=True)
+        self._sync("sync", metadata=True)
 
-    def _sync(self, operation: str, *, cuts: bool) -> None:
-        disk = self._disk
-        disk.check_alive(self._generation)
-        try:
-            disk.begin(operation)
-        except OSError:
-            self._inode.lose_pending(cuts=cuts)
-            raise
-        self._inode.settle(cuts=cuts)
+    def _sync(self, operation: str, *, metadata: bool) -> None:
+        inode = self._inode
+        with self._disk.step(operation, lambda: inode.sync(metadata=metadata, fails=True)):
+            inode.sync(metadata=metadata)
 
     def drop_cache(self) -> None:
-        before = len(self._inode.cache)
-        self._inode.reread()
-        self._disk.grow(len(self._inode.cache) - before)
+        with self._disk.mutex:
+            self._inode.cache = self._inode.medium_with(self._inode.pending)
 
     def close(self) -> None:
-        pass
-
-
-class SimLock:
-    __slots__ = ("_disk", "_generation", "_path")
-
-    def __init__(self, disk: SimDisk, path: Path, generation: int) -> None:
-        self._disk = disk
-        self._path = path
-        self._generation = generation
-
-    def release(self) -> None:
-        self._disk.release(self._path, self._generation)
+        self._opened = None

@@ -1,174 +1,131 @@
-"""Files and directories of a simulated disk: what the cache shows, what is on the medium, and what lies between.
+"""The durability rules of the simulated disk: what a write, a truncation, a sync and a power loss leave.
 
-A file's bytes and a directory's names are kept twice. Between the two lie the writes, cuts and names
-that no sync has covered, in order; a loss of power may leave any of them, and of a write any sectors.
+A file's bytes and a directory's names are kept twice, in the cache and on the medium. Between the two lie the
+pending changes that no sync has covered. Contents are immutable, so copying a tree costs only its list of files.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from functools import cache, reduce
+from itertools import pairwise
 from random import Random
 from typing import NamedTuple
 
 SECTOR_BYTES = 512
 
 
-def patch(content: bytearray, offset: int, data: bytes | None) -> None:
-    """Write ``data`` at ``offset``, over a hole if need be; None cuts the content there, or fills it up to there."""
-    size = len(content)
-    if data is None:
-        if offset < size:
-            del content[offset:]
-        else:
-            content.extend(bytes(offset - size))
-    elif offset == size:
-        content += data
-    else:
-        if offset > size:
-            content.extend(bytes(offset - size))
-        content[offset : offset + len(data)] = data
+class Change(NamedTuple):
+    """A write of ``data`` at ``offset``, or a truncation to the size ``offset`` if ``data`` is None."""
+
+    offset: int
+    data: bytes | None
+
+
+def patched(content: bytes, change: Change) -> bytes:
+    offset, data = change
+    head = content[:offset].ljust(offset, b"\0")
+    return head if data is None else b"".join((head, data, content[offset + len(data) :]))
 
 
 class Inode:
-    """One file."""
-
     __slots__ = ("cache", "medium", "pending")
 
-    def __init__(self) -> None:
-        self.cache = bytearray()
-        self.medium = bytearray()
-        self.pending: list[tuple[int, bytes | None]] = []
-        """(offset, data) of writes and (size, None) of cuts that no sync has covered."""
-
-    def write(self, offset: int, data: bytes) -> None:
-        patch(self.cache, offset, data)
-        self.pending.append((offset, data))
-
-    def cut(self, size: int) -> None:
-        patch(self.cache, size, None)
-        self.pending.append((size, None))
-
-    def settle(self, *, cuts: bool) -> None:
-        """A sync: what is pending is on the medium; without ``cuts`` only the writes."""
-        medium = self.medium
-        for offset, data in self.pending:
-            if cuts or data is not None:
-                patch(medium, offset, data)
-        self.lose_pending(cuts=cuts)
-
-    def lose_pending(self, *, cuts: bool) -> None:
-        """What a failed sync was to cover counts as clean from now on, and is nowhere but in the cache."""
-        if self.pending:
-            self.pending = [] if cuts else [change for change in self.pending if change[1] is None]
-
-    def reread(self) -> None:
-        """Forget clean pages of the cache: what is read next is what the medium has, and what is still to be synced."""
-        content = bytearray(self.medium)
-        for offset, data in self.pending:
-            patch(content, offset, data)
+    def __init__(self, content: bytes = b"") -> None:
         self.cache = content
+        self.medium = content
+        self.pending: list[Change] = []
+
+    def change(self, change: Change) -> None:
+        self.cache = patched(self.cache, change)
+        self.pending.append(change)
+
+    def medium_with(self, changes: Iterable[Change]) -> bytes:
+        return reduce(patched, changes, self.medium)
+
+    def sync(self, *, metadata: bool, fails: bool = False) -> None:
+        """A failed sync marks its pages clean without writing them, so the next one succeeds over the hole.
+
+        Without ``metadata`` (fdatasync) a truncation stays pending, but cannot remove data synced after it.
+        """
+        covered = [change for change in self.pending if metadata or change.data is not None]
+        if not fails:
+            self.medium = self.medium_with(covered)
+        self.pending = [Change(len(self.cache), None)] if len(covered) < len(self.pending) else []
 
     def after_power_loss(self, chance: Random | None) -> Inode:
-        left = Inode()
-        content = left.medium = bytearray(self.medium)
-        if chance is not None:
-            for offset, data in self.pending:
-                if data is None:
-                    if chance.random() < 0.5:
-                        patch(content, offset, None)
-                else:
-                    _tear(content, offset, data, chance)
-        left.cache = bytearray(content)
-        return left
+        if chance is None:
+            return Inode(self.medium)
+        return Inode(self.medium_with(part for change in self.pending for part in _tear(change, chance)))
 
-    def copy(self) -> Inode:
-        copied = Inode()
-        copied.medium = bytearray(self.cache)
-        copied.cache = bytearray(self.cache)
-        return copied
+    def clone(self) -> Inode:
+        twin = Inode(self.medium)
+        twin.cache, twin.pending = self.cache, list(self.pending)
+        return twin
 
 
-def _tear(content: bytearray, offset: int, data: bytes, chance: Random) -> None:
-    """Of one write: nothing, everything, or some of its sectors."""
-    fate = chance.random()
-    if fate < 0.25:
-        return
-    if fate < 0.5:
-        patch(content, offset, data)
-        return
-    for start in range(0, len(data), SECTOR_BYTES):
-        if chance.random() < 0.5:
-            patch(content, offset + start, data[start : start + SECTOR_BYTES])
+def _tear(change: Change, chance: Random) -> list[Change]:
+    """Nothing of a change, all of it, or some sectors, counted from the start of the file or of the write."""
+    offset, data = change
+    parts = [change]
+    if data is not None and chance.random() < 0.75:
+        first = SECTOR_BYTES - chance.choice((0, offset % SECTOR_BYTES))
+        borders = (0, *range(first, len(data), SECTOR_BYTES), len(data))
+        parts = [Change(offset + start, data[start:end]) for start, end in pairwise(borders)]
+    return [part for part in parts if chance.random() < 0.5]
 
 
 class NameChange(NamedTuple):
-    """``name`` now leads to ``node`` (None: nowhere), and ``gone`` nowhere, in one atomic step."""
+    """Atomically, ``name`` leads to ``node`` (None: is removed) and ``gone`` is removed."""
 
     name: str
     node: Inode | Directory | None
     gone: str = ""
 
 
-class Directory:
-    """One directory."""
-
-    __slots__ = ("pending", "seen", "synced")
-
-    def __init__(self) -> None:
-        self.seen: dict[str, Inode | Directory] = {}
-        self.synced: dict[str, Inode | Directory] = {}
-        self.pending: list[NameChange] = []
-
-    def change(self, change: NameChange) -> None:
-        _rename(self.seen, change)
-        self.pending.append(change)
+Names = dict[str, "Inode | Directory"]
 
 
-def _rename(names: dict[str, Inode | Directory], change: NameChange) -> None:
-    if change.gone:
-        names.pop(change.gone, None)
+def rename(names: Names, change: NameChange) -> None:
+    names.pop(change.gone, None)
     if change.node is None:
         names.pop(change.name, None)
     else:
         names[change.name] = change.node
 
 
-def image_of(top: Directory, chance: Random | None) -> Directory:
-    """The tree after a loss of power. A file under two names, as a rename may leave it, stays one file."""
-    known: dict[int, Inode] = {}
+class Directory:
+    __slots__ = ("pending", "seen", "synced")
 
-    def left(node: Inode | Directory) -> Inode | Directory:
-        if isinstance(node, Inode):
-            found = known.get(id(node))
-            if found is None:
-                found = known[id(node)] = node.after_power_loss(chance)
-            return found
-        names = dict(node.synced)
-        if chance is not None:
-            for change in node.pending:
-                if chance.random() < 0.5:
-                    _rename(names, change)
-        return _directory({name: left(child) for name, child in names.items()})
+    def __init__(self, names: Names | None = None) -> None:
+        self.seen = names or {}
+        self.synced = dict(self.seen)
+        self.pending: list[NameChange] = []
 
-    image = left(top)
-    assert isinstance(image, Directory)
-    return image
+    def change(self, change: NameChange) -> None:
+        rename(self.seen, change)
+        self.pending.append(change)
 
+    def walk(self, above: str = "") -> Iterator[tuple[str, Inode | Directory]]:
+        """Everything below it by path, each directory before its contents."""
+        for name, node in self.seen.items():
+            yield f"{above}/{name}", node
+            if isinstance(node, Directory):
+                yield from node.walk(f"{above}/{name}")
 
-def copy_tree(top: Directory) -> Directory:
-    """The tree as it is seen now, all of it synced."""
+    def after_power_loss(self, chance: Random | None) -> Directory:
+        """What was synced and, with ``chance``, some of the rest. A file left under two names stays one file."""
+        names = dict(self.synced)
+        for change in self.pending:
+            if chance is not None and chance.random() < 0.5:
+                rename(names, change)
+        left = {node: node.after_power_loss(chance) for node in names.values()}
+        return Directory({name: left[node] for name, node in names.items()})
 
-    def copied(node: Inode | Directory) -> Inode | Directory:
-        if isinstance(node, Inode):
-            return node.copy()
-        return _directory({name: copied(child) for name, child in node.seen.items()})
-
-    image = copied(top)
-    assert isinstance(image, Directory)
-    return image
-
-
-def _directory(names: dict[str, Inode | Directory]) -> Directory:
-    made = Directory()
-    made.seen = names
-    made.synced = dict(names)
-    return made
+    def clone(self) -> Directory:
+        """An independent tree in which the same changes are still pending."""
+        clone = cache(lambda node: node and node.clone())
+        twin = Directory({name: clone(node) for name, node in self.synced.items()})
+        twin.seen = {name: clone(node) for name, node in self.seen.items()}
+        twin.pending = [change._replace(node=clone(change.node)) for change in self.pending]
+        return twin

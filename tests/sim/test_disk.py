@@ -104,7 +104,7 @@ def test_a_failed_sync_loses_the_bytes_and_the_next_one_says_that_all_is_well() 
 def test_the_nth_call_of_an_operation_fails_and_a_broken_one_always() -> None:
     disk = SimDisk()
     file = written(disk, b"", synced=True)
-    disk.fail("write_at", 2, errno.EIO)
+    disk.fail("write", 2, errno.EIO)
     file.write_at(0, [b"a"])
     with pytest.raises(OSError, match="Input/output") as raised:
         file.write_at(1, [b"b"])

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
-from .faulty_disk import Directory, FaultyDisk, Inode
+from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.inodes import Directory, Inode
 
 TORN_PER_STEP = 6
 
@@ -14,7 +15,7 @@ TORN_PER_STEP = 6
 class Aftermath(NamedTuple):
     """A disk after a crash, and what had been acknowledged when it came."""
 
-    disk: FaultyDisk
+    disk: SimDisk
     acknowledged: int
     what: str
 
@@ -26,7 +27,7 @@ def contents(node: Inode | Directory) -> object:
 
 
 def crash_at_every_step(
-    disk: FaultyDisk, act: Callable[[Callable[[], None]], None], *, torn_per_step: int = TORN_PER_STEP
+    disk: SimDisk, act: Callable[[Callable[[], None]], None], *, torn_per_step: int = TORN_PER_STEP
 ) -> list[Aftermath]:
     """Run ``act`` once and collect the distinct aftermaths behind each of its steps.
 
@@ -44,9 +45,7 @@ def crash_at_every_step(
         nonlocal steps
         steps += 1
         images = [("kill", disk.after_kill()), ("power", disk.after_power_loss())]
-        images += [
-            (f"torn {seed}", disk.after_torn_power_loss(Random(f"{steps} {seed}"))) for seed in range(torn_per_step)
-        ]
+        images += [(f"torn {seed}", disk.after_power_loss(Random(f"{steps} {seed}"))) for seed in range(torn_per_step)]
         for kind, image in images:
             what = f"{kind} after step {steps} ({operation})"
             found.setdefault((contents(image.top), acknowledged), Aftermath(image, acknowledged, what))

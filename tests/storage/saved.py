@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
 from fencepost.storage.backup_files import BackupDraft, BackupFile, BackupLabel, read_backup
@@ -14,14 +15,13 @@ from fencepost.storage.recovery import Recovered
 from fencepost.storage.restoring import Restored, restore_directory
 from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
 
-from .faulty_disk import FaultyDisk
 from .world import ROOT, entropy, label
 
 FILE = Path("/saved/monday.snapshot")
 CONTENTS = b"the state of exactly one index" * 40
 
 
-def with_folder(disk: FaultyDisk) -> FaultyDisk:
+def with_folder(disk: SimDisk) -> SimDisk:
     disk.make_directory(FILE.parent)
     disk.sync_directory(FILE.parent.parent)
     return disk
@@ -31,7 +31,7 @@ def backup_label(snapshot: Snapshot | None = None, incarnation: int = 1) -> Back
     return BackupLabel("c1", incarnation, "n1", "0.1.0", 1_760_000_000_000_000_000, snapshot or label(7, 3))
 
 
-def save(disk: FaultyDisk, contents: bytes = CONTENTS, *, overwrite: bool = False, last_index: int = 7) -> BackupFile:
+def save(disk: SimDisk, contents: bytes = CONTENTS, *, overwrite: bool = False, last_index: int = 7) -> BackupFile:
     draft = BackupDraft(disk, FILE, backup_label(label(last_index, 3)), overwrite=overwrite)
     half = len(contents) // 2
     draft.append(contents[:half])
@@ -39,9 +39,9 @@ def save(disk: FaultyDisk, contents: bytes = CONTENTS, *, overwrite: bool = Fals
     return draft.publish()
 
 
-def saved(contents: bytes = CONTENTS) -> FaultyDisk:
+def saved(contents: bytes = CONTENTS) -> SimDisk:
     """A disk with a folder and a saved snapshot in it."""
-    disk = with_folder(FaultyDisk())
+    disk = with_folder(SimDisk())
     save(disk, contents)
     return disk
 
@@ -50,7 +50,7 @@ def take_all(contents: Iterator[bytes]) -> None:
     assert b"".join(contents) == CONTENTS
 
 
-def restore(disk: FaultyDisk, configuration: Configuration | None = None, node_id: str = "n1") -> Restored:
+def restore(disk: SimDisk, configuration: Configuration | None = None, node_id: str = "n1") -> Restored:
     file = read_backup(disk, FILE)
     return restore_directory(
         ROOT,
@@ -64,7 +64,7 @@ def restore(disk: FaultyDisk, configuration: Configuration | None = None, node_i
     )
 
 
-def start(disk: FaultyDisk) -> tuple[DataDirectory, Snapshot | None, Recovered]:
+def start(disk: SimDisk) -> tuple[DataDirectory, Snapshot | None, Recovered]:
     """What a node does with its disk at a start; everything but the directory's values is closed again."""
     directory = DataDirectory.open(
         ROOT,

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
 from fencepost.storage import segments
@@ -16,7 +17,6 @@ from fencepost.storage.segments import HEADER_BYTES, decode_segment_header, segm
 from fencepost.storage.standing import LogState
 
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .world import ROOT, Log, entries, label, open_log, opened, recover
 
 LOG = ROOT / "log"
@@ -25,11 +25,11 @@ FORMAT_1 = Path(__file__).parent / "format_1"
 """A data directory as version 1 of segments and manifest wrote it: three segments, 9 entries."""
 
 
-def segment_files(disk: FaultyDisk) -> list[str]:
+def segment_files(disk: SimDisk) -> list[str]:
     return sorted(name for name in disk.list_directory(LOG) if name.endswith(".log"))
 
 
-def open_stepped(disk: FaultyDisk, segment_bytes: int = SEGMENT_BYTES) -> Log:
+def open_stepped(disk: SimDisk, segment_bytes: int = SEGMENT_BYTES) -> Log:
     return open_log(disk, segment_bytes=segment_bytes, stepped=True)
 
 
@@ -38,9 +38,9 @@ def write_each(log: Log, first: int, last: int, term: int = 1) -> None:
         log.wait(log.write(entries(index, index, term=term, size=300), commit_index=index))
 
 
-def trimmed() -> FaultyDisk:
+def trimmed() -> SimDisk:
     """A log of entries 1..20 whose first segments are gone; closed."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(hard_state=HardState(1, "n2")))
     write_each(log, 1, 20)
@@ -54,7 +54,7 @@ def trimmed() -> FaultyDisk:
 
 
 def test_s14_the_order_is_write_sync_manifest_unlink_or_recycle() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
     steps: list[str] = []
@@ -71,7 +71,7 @@ def test_s14_the_order_is_write_sync_manifest_unlink_or_recycle() -> None:
 
 def test_a_small_log_keeps_its_entries() -> None:
     """A segment is not ended for a compaction before it is an eighth of its full size."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk, segment_bytes=8 * 4096)
     write_each(log, 1, 3)
     log.wait(log.write(compact_to=3))
@@ -89,7 +89,7 @@ def test_a_small_log_keeps_its_entries() -> None:
 
 
 def test_a_log_that_is_compacted_as_it_grows_stays_small() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk, segment_bytes=1 << 16)
     most = 0
     for index in range(1, 1001):
@@ -106,7 +106,7 @@ def test_a_log_that_is_compacted_as_it_grows_stays_small() -> None:
 
 def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
     """Read from there, the log would delete entries that it lacks."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 2)
     for index in range(3, 9):
@@ -128,7 +128,7 @@ def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
 
 def test_the_term_behind_a_bare_truncation_is_known() -> None:
     """A segment that begins behind it says so in its header."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 2, term=1), hard_state=HardState(3, "")))
     log.wait(log.write(entries(3, 4, term=3), commit_index=2))
@@ -142,7 +142,7 @@ def test_the_term_behind_a_bare_truncation_is_known() -> None:
 
 
 def test_after_a_reset_everything_before_it_goes() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 21):
         log.wait(log.write(entries(index, index, size=300)))
@@ -154,10 +154,10 @@ def test_after_a_reset_everything_before_it_goes() -> None:
 
 
 def test_what_a_crash_left_of_deleted_segments_is_deleted_at_the_next_open() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
-    left: list[FaultyDisk] = []
+    left: list[SimDisk] = []
 
     def keep(operation: str) -> None:
         if operation == "unlink" and not left:
@@ -175,11 +175,11 @@ def test_what_a_crash_left_of_deleted_segments_is_deleted_at_the_next_open() -> 
 
 def test_s11_what_is_given_up_makes_room_before_a_new_segment_needs_some(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
     # Room for the record and the manifest, not for a segment.
-    disk.capacity = disk.used() + 512 + 100
+    disk.capacity_bytes = disk.used_bytes + 512 + 100
     log.wait(log.write(compact_to=20))
     assert log.failures == []
     assert len(segment_files(disk)) == 1
@@ -189,7 +189,7 @@ def test_s11_what_is_given_up_makes_room_before_a_new_segment_needs_some(monkeyp
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename", "sync_directory", "unlink"])
 def test_s12_a_failure_at_any_step_of_a_trim_is_final(operation: str, code: int) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
     disk.fail(operation, 2 if operation == "write" else 1, code)
@@ -230,10 +230,10 @@ def test_s10_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> 
                 read_log(ROOT, disk)
 
 
-class TrimmedMeanwhile(FaultyDisk):
+class TrimmedMeanwhile(SimDisk):
     """A disk on which another process goes on, once, between looking for a file and reading it."""
 
-    def __init__(self, before: FaultyDisk, after: FaultyDisk, at: str) -> None:
+    def __init__(self, before: SimDisk, after: SimDisk, at: str) -> None:
         super().__init__()
         self.top = before.top
         self.after = after
@@ -246,7 +246,7 @@ class TrimmedMeanwhile(FaultyDisk):
 
 
 def test_a_reader_beside_a_log_that_is_trimmed_is_not_misled() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
     before = disk.after_kill()
@@ -268,7 +268,7 @@ def test_s10_a_segment_that_is_missing_from_a_trimmed_log_is_refused(which: int)
 
 def test_s10_a_header_that_tells_of_another_log_than_the_one_before_it_is_refused() -> None:
     """A segment whose content was replaced as a whole, checksums and length included."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, segment_bytes=SEGMENT_BYTES) as log:
         write_each(log, 1, 8)
     path = LOG / segment_name(2)
@@ -288,7 +288,7 @@ def test_s10_a_header_that_tells_of_another_log_than_the_one_before_it_is_refuse
 
 def test_s10_a_trimmed_log_that_does_not_know_why_is_refused() -> None:
     """The record that gave the entries up was durable before they went. Without it something is missing."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 9):
         log.wait(log.write(entries(index, index, size=300)))
@@ -306,14 +306,14 @@ def test_s10_a_trimmed_log_that_does_not_know_why_is_refused() -> None:
 
 
 def test_a_vote_for_a_name_too_long_for_a_header_is_refused_before_it_is_written() -> None:
-    with opened(FaultyDisk()) as log:
+    with opened(SimDisk()) as log:
         log.wait(log.write(hard_state=HardState(1, "n" * 255)))
         with pytest.raises(AssertionError, match="over 255 bytes"):
             log.write(hard_state=HardState(2, "n" * 256))
 
 
 def test_writes_that_reset_or_compact_too_much_are_refused_at_once() -> None:
-    with opened(FaultyDisk()) as log:
+    with opened(SimDisk()) as log:
         log.wait(log.write(entries(1, 9), commit_index=6))
         with pytest.raises(AssertionError, match="reset to index 5; committed up to 6"):
             log.write(reset=label(5))
@@ -331,8 +331,8 @@ def test_writes_that_reset_or_compact_too_much_are_refused_at_once() -> None:
 # -- the version before -------------------------------------------------------------------------------
 
 
-def format_1() -> FaultyDisk:
-    disk = FaultyDisk()
+def format_1() -> SimDisk:
+    disk = SimDisk()
     disk.make_directory(ROOT.parent)
     disk.make_directory(ROOT)
     disk.make_directory(LOG)
@@ -350,7 +350,7 @@ HELD = [*entries(1, 3, size=100), *entries(4, 6, term=2, size=100), *entries(7, 
 HELD += entries(9, 9, term=2, size=40)
 
 
-def assert_as_version_1_left_it(disk: FaultyDisk) -> None:
+def assert_as_version_1_left_it(disk: SimDisk) -> None:
     assert read_log(ROOT, disk) == (HardState(2, ""), HELD, 8, 0, 0, 0, None)
 
 
@@ -395,7 +395,7 @@ def test_s14_the_step_from_version_1_may_be_cut_anywhere() -> None:
         assert (found.hard_state, found.commit_index) == (HardState(2, ""), 8), what
 
 
-def _go_on(disk: FaultyDisk) -> None:
+def _go_on(disk: SimDisk) -> None:
     recover(disk, stepped=True)
 
 

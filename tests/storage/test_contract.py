@@ -8,6 +8,7 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.events import Persist
 from fencepost.storage import disk as disk_module
@@ -16,7 +17,6 @@ from fencepost.storage.disk import Buffer, File
 
 from . import contract
 from .contract import CHECKS, Check
-from .faulty_disk import FaultyDisk, FaultyFile
 from .world import FakeWorld, RealWorld
 
 each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
@@ -38,8 +38,8 @@ def test_on_the_faulty_disk(check: Check, stepped: bool) -> None:
 @each_check
 def test_on_a_disk_of_short_writes(check: Check) -> None:
     """S13: a write may take fewer bytes than it was given."""
-    disk = FaultyDisk()
-    disk.most_per_write = 1000
+    disk = SimDisk()
+    disk.write_bytes_max = 1000
     check(FakeWorld(disk))
 
 
@@ -48,27 +48,27 @@ def test_on_a_disk_of_short_writes(check: Check) -> None:
 
 def no_data_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     """Acknowledges what is only in the page cache (S13)."""
-    monkeypatch.setattr(FaultyFile, "sync_data", lambda self: None)
+    monkeypatch.setattr(SimFile, "sync_data", lambda self: None)
 
 
 def no_directory_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     """New segments and state files without durable names (S14)."""
-    monkeypatch.setattr(FaultyDisk, "sync_directory", lambda self, path: None)
+    monkeypatch.setattr(SimDisk, "sync_directory", lambda self, path: None)
 
 
 def no_directory_sync_in_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = FaultyDisk.sync_directory
+    genuine = SimDisk.sync_directory
 
-    def skip(self: FaultyDisk, path: Path) -> None:
+    def skip(self: SimDisk, path: Path) -> None:
         if path.name != "log":
             genuine(self, path)
 
-    monkeypatch.setattr(FaultyDisk, "sync_directory", skip)
+    monkeypatch.setattr(SimDisk, "sync_directory", skip)
 
 
 def no_content_sync_of_state_files(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renames a file into place that is not on the disk yet."""
-    monkeypatch.setattr(FaultyFile, "sync", lambda self: None)
+    monkeypatch.setattr(SimFile, "sync", lambda self: None)
 
 
 def no_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -82,15 +82,15 @@ def short_writes_left_short(monkeypatch: pytest.MonkeyPatch) -> None:
         file.write_at(offset, buffers)
         return sum(map(len, buffers))
 
-    monkeypatch.setattr(FaultyDisk, "__init__", _short_disk(FaultyDisk.__init__))
+    monkeypatch.setattr(SimDisk, "__init__", _short_disk(SimDisk.__init__))
     for module in (disk_module, segments, statefiles):
         monkeypatch.setattr(module, "write_fully", once)
 
 
-def _short_disk(genuine: Callable[[FaultyDisk], None]) -> Callable[[FaultyDisk], None]:
-    def make(self: FaultyDisk) -> None:
+def _short_disk(genuine: Callable[[SimDisk], None]) -> Callable[[SimDisk], None]:
+    def make(self: SimDisk) -> None:
         genuine(self)
-        self.most_per_write = 1000
+        self.write_bytes_max = 1000
 
     return make
 

@@ -11,6 +11,7 @@ from typing import cast
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.raft.core.events import Persist
 from fencepost.storage import chain, log_store, recovery, tail
@@ -21,7 +22,6 @@ from fencepost.storage.spare import Spare
 from fencepost.storage.standing import Standing
 
 from .crashes import Aftermath, crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .lives import Life, Told
 from .world import open_log, recover
 
@@ -31,7 +31,7 @@ SEGMENT_BYTES = 2500
 
 def aftermaths_of_a_life(seed: int, writes: int) -> tuple[list[Aftermath], list[Told]]:
     """A life of some writes: appended alone or together, sealed, closed and opened again, by chance."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     chance = Random(seed)
     life = Life(chance)
 
@@ -60,7 +60,7 @@ def aftermaths_of_a_life(seed: int, writes: int) -> tuple[list[Aftermath], list[
     return crash_at_every_step(disk, act, torn_per_step=3), life.told
 
 
-def assert_old_or_new(left: FaultyDisk, acknowledged: int, told: list[Told], what: str) -> None:
+def assert_old_or_new(left: SimDisk, acknowledged: int, told: list[Told], what: str) -> None:
     found = recover(left, stepped=True)
     differences = [one.differs(found) for one in told[acknowledged:]]
     assert "" in differences, (what, differences[:3])
@@ -94,7 +94,7 @@ def cut_again_while_it_recovers(seed: int, aftermaths: list[Aftermath], told: li
     return count
 
 
-def recovery_of(disk: FaultyDisk) -> Callable[[Callable[[], None]], None]:
+def recovery_of(disk: SimDisk) -> Callable[[Callable[[], None]], None]:
     def act(acknowledge: Callable[[], None]) -> None:
         recover(disk, stepped=True)
 
@@ -119,7 +119,7 @@ def test_s14_many_lives(seed: int) -> None:
 
 def deleted_before_the_manifest_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     def hasty(
-        disk: FaultyDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, room: Room
+        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, room: Room
     ) -> None:
         chain.remove_before(disk, directory, manifest.first, spare)
         chain.write_manifest(disk, directory, instance, manifest)
@@ -129,7 +129,7 @@ def deleted_before_the_manifest_says_so(monkeypatch: pytest.MonkeyPatch) -> None
 
 def the_manifest_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
     def silent(
-        disk: FaultyDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, room: Room
+        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, room: Room
     ) -> None:
         chain.remove_before(disk, directory, manifest.first, spare)
 

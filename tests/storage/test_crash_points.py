@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .world import Log, entries, open_directory, open_log, opened, recover
 
 
 def test_s04_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         log.wait(log.write(entries(1, 1, term=3), hard_state=HardState(3, "")))
         log.wait(log.write(hard_state=HardState(4, "n1")))
@@ -33,7 +33,7 @@ def test_s04_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
 
 
 def test_s14_s56_formatting_may_be_killed_anywhere_and_is_completed() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     instances: list[str] = []
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -60,7 +60,7 @@ def write_ten_with_rolls(log: Log) -> None:
 
 def test_s13_s14_a_life_with_rolls_may_be_cut_anywhere() -> None:
     """Create, write, roll, seal, open again: every boundary."""
-    disk = FaultyDisk()
+    disk = SimDisk()
 
     def act(acknowledge: Callable[[], None]) -> None:
         log = open_log(disk, segment_bytes=1100)
@@ -83,7 +83,7 @@ def test_s13_s14_a_life_with_rolls_may_be_cut_anywhere() -> None:
 
 def test_s14_what_is_written_after_a_crash_is_there_after_the_next() -> None:
     """The first recovery must not build on bytes or names that only the cache had."""
-    disk = FaultyDisk()
+    disk = SimDisk()
 
     def act(acknowledge: Callable[[], None]) -> None:
         log = open_log(disk, segment_bytes=1100)
@@ -101,14 +101,14 @@ def test_s14_what_is_written_after_a_crash_is_there_after_the_next() -> None:
 
 
 def test_s09_the_repair_of_a_torn_tail_may_itself_be_cut_anywhere() -> None:
-    disk = FaultyDisk()
-    torn: list[FaultyDisk] = []
+    disk = SimDisk()
+    torn: list[SimDisk] = []
     with opened(disk) as log:
         log.wait(log.write(entries(1, 3), hard_state=HardState(1, "n1"), commit_index=3))
 
         def after_step(operation: str) -> None:
             if operation == "write":
-                torn.extend(disk.after_torn_power_loss(Random(seed)) for seed in range(3))
+                torn.extend(disk.after_power_loss(Random(seed)) for seed in range(3))
 
         disk.after_step = after_step
         log.wait(log.write(entries(4, 4, size=3000)))
@@ -121,7 +121,7 @@ def test_s09_the_repair_of_a_torn_tail_may_itself_be_cut_anywhere() -> None:
             assert recovered.hard_state == HardState(1, "n1")
 
 
-def recovery_of(disk: FaultyDisk) -> Callable[[Callable[[], None]], None]:
+def recovery_of(disk: SimDisk) -> Callable[[Callable[[], None]], None]:
     def act(acknowledge: Callable[[], None]) -> None:
         recover(disk)
 
@@ -129,7 +129,7 @@ def recovery_of(disk: FaultyDisk) -> Callable[[Callable[[], None]], None]:
 
 
 def test_s17_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     old: list[Entry] = entries(1, 5, term=1)
     new: list[Entry] = [*entries(1, 2, term=1), *entries(3, 4, term=2)]
     with opened(disk) as log:
@@ -147,7 +147,7 @@ def test_s17_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new
 
 
 def test_s21_a_remembered_instance_is_the_old_table_or_the_new() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     directory.remember_instance("n2", "aa")
 

@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.storage import snapshot_files, snapshots, statefiles
@@ -23,7 +24,6 @@ from fencepost.storage.recovery import Recovered
 from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
 
 from .crashes import Aftermath, crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .world import ROOT, Log, entries, label, label_of, open_directory, open_log
 
 SEEDS = (1, 2, 3)
@@ -48,7 +48,7 @@ def state(index: int) -> bytes:
 
 
 class Follower:
-    def __init__(self, disk: FaultyDisk, chance: Random, known: Callable[[int], None]) -> None:
+    def __init__(self, disk: SimDisk, chance: Random, known: Callable[[int], None]) -> None:
         """``known(index)`` is called when it is durable that everything up to an index is committed."""
         self.chance = chance
         self.known = known
@@ -121,7 +121,7 @@ class Follower:
 
 
 def aftermaths_of_a_life(seed: int, acts: int) -> list[Aftermath]:
-    disk = FaultyDisk()
+    disk = SimDisk()
     chance = Random(seed)
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -144,7 +144,7 @@ def aftermaths_of_a_life(seed: int, acts: int) -> list[Aftermath]:
     return crash_at_every_step(disk, act, torn_per_step=3)
 
 
-def assert_nothing_is_lost(left: FaultyDisk, acknowledged: int, what: str) -> None:
+def assert_nothing_is_lost(left: SimDisk, acknowledged: int, what: str) -> None:
     """Open it as a node would: the state from the newest snapshot, and the entries behind it."""
     directory = open_directory(left)
     log, found = FileLogStore.open(directory, segment_bytes=SEGMENT_BYTES)
@@ -200,7 +200,7 @@ def cut_again(seed: int, acts: int, sample: int) -> int:
     return count
 
 
-def opening_of(disk: FaultyDisk, acknowledged: int, what: str) -> Callable[[Callable[[], None]], None]:
+def opening_of(disk: SimDisk, acknowledged: int, what: str) -> Callable[[Callable[[], None]], None]:
     return lambda acknowledge: assert_nothing_is_lost(disk, acknowledged, what)
 
 
@@ -269,13 +269,13 @@ def named_before_it_is_synced(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def the_name_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = FaultyDisk.sync_directory
+    genuine = SimDisk.sync_directory
 
-    def skip(self: FaultyDisk, path: Path) -> None:
+    def skip(self: SimDisk, path: Path) -> None:
         if path.name != "snapshots":
             genuine(self, path)
 
-    monkeypatch.setattr(FaultyDisk, "sync_directory", skip)
+    monkeypatch.setattr(SimDisk, "sync_directory", skip)
 
 
 def the_oldest_is_taken_for_the_newest(monkeypatch: pytest.MonkeyPatch) -> None:

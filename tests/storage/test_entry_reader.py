@@ -13,6 +13,7 @@ from threading import Thread
 import pytest
 
 from fencepost.jepsen.cores.disk import Disk as CoreDisk
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import NotFound, StorageCorrupt, StorageError
@@ -24,7 +25,6 @@ from fencepost.storage.entry_reader import EntryIndex
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.recovery import Recovered, Window
 
-from .faulty_disk import FaultyDisk
 from .reading_contract import CHECKS, EVERYTHING, Check
 from .world import ROOT, Log, RealWorld, entries, label, open_directory, open_log
 
@@ -113,7 +113,7 @@ def test_on_a_real_folder(check: Check, tmp_path: Path) -> None:
 
 @each_check
 def test_on_the_faulty_disk(check: Check) -> None:
-    check(FileSubject(FaultyDisk()))
+    check(FileSubject(SimDisk()))
 
 
 @each_check
@@ -150,7 +150,7 @@ def keeps_what_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_suite_catches(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     def check_all() -> None:
         for check in CHECKS:
-            check(FileSubject(FaultyDisk()))
+            check(FileSubject(SimDisk()))
 
     fault(monkeypatch)
     with pytest.raises((AssertionError, StorageError, pytest.fail.Exception)):
@@ -166,10 +166,10 @@ def a_truncation_in_the_record_of_what_it_deletes(log: Log) -> None:
 
 
 def test_a_truncation_in_the_record_of_what_it_deletes(monkeypatch: pytest.MonkeyPatch) -> None:
-    a_truncation_in_the_record_of_what_it_deletes(FileSubject(FaultyDisk()).log)
+    a_truncation_in_the_record_of_what_it_deletes(FileSubject(SimDisk()).log)
     counts_a_record_as_a_whole(monkeypatch)
     with pytest.raises(AssertionError):
-        a_truncation_in_the_record_of_what_it_deletes(FileSubject(FaultyDisk()).log)
+        a_truncation_in_the_record_of_what_it_deletes(FileSubject(SimDisk()).log)
 
 
 def test_beside_the_writers_thread(tmp_path: Path) -> None:
@@ -215,7 +215,7 @@ def test_beside_the_writers_thread(tmp_path: Path) -> None:
 
 
 @contextmanager
-def written(disk: FaultyDisk, last: int = 60) -> Iterator[FileLogStore]:
+def written(disk: SimDisk, last: int = 60) -> Iterator[FileLogStore]:
     subject = FileSubject(disk)
     for index in range(1, last + 1):
         subject.write(entries(index, index, size=1000))
@@ -224,7 +224,7 @@ def written(disk: FaultyDisk, last: int = 60) -> Iterator[FileLogStore]:
 
 
 def test_a_flipped_bit_is_seen_whatever_it_hits() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with written(disk) as store:
         path = ROOT / "log" / "0000000000000001.log"
         intact = disk.read(path)
@@ -238,7 +238,7 @@ def test_a_flipped_bit_is_seen_whatever_it_hits() -> None:
 
 
 def test_a_segment_that_is_gone_is_damage() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with written(disk) as store:
         disk.unlink(ROOT / "log" / "0000000000000001.log")
         with pytest.raises(StorageCorrupt, match="missing"):
@@ -246,7 +246,7 @@ def test_a_segment_that_is_gone_is_damage() -> None:
 
 
 def test_an_error_of_the_disk_is_told_as_one() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with written(disk) as store:
         disk.fail("read", 1, errno.EIO)
         with pytest.raises(StorageError, match=r"reading .*0000000000000001\.log failed"):
@@ -257,7 +257,7 @@ def test_an_error_of_the_disk_is_told_as_one() -> None:
 
 
 def test_a_start_keeps_the_newest_entries_and_knows_the_others() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     subject = FileSubject(disk)
     configuration = Entry(3, 1, EntryKind.CONFIGURATION, 0, encode_configuration(Configuration(("n1",))))
     held = [*entries(1, 2), configuration, *entries(4, 50), *entries(51, 90, term=4)]
@@ -277,7 +277,7 @@ def test_a_start_keeps_the_newest_entries_and_knows_the_others() -> None:
 
 
 def test_a_start_keeps_whatever_is_not_known_to_be_committed() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     subject = FileSubject(disk)
     subject.write(entries(1, 20), commit_index=5)
     subject.write(entries(21, 60))
@@ -288,7 +288,7 @@ def test_a_start_keeps_whatever_is_not_known_to_be_committed() -> None:
 
 
 def test_a_reset_is_the_end_of_what_is_known_before_it() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     subject = FileSubject(disk)
     subject.write(entries(1, 40), commit_index=40)
     subject.write(entries(101, 103, term=2), reset_to=100)
@@ -313,7 +313,7 @@ def recovered(disk: Disk, window: Window) -> Recovered:
 def test_what_a_start_holds_does_not_grow_with_the_log() -> None:
     held = {}
     for last in (10_000, 40_000):
-        disk = FaultyDisk()
+        disk = SimDisk()
         log = open_log(disk, segment_bytes=1 << 20, stepped=True)
         for first in range(1, last, 500):
             log.wait(log.write(entries(first, first + 499, size=60), commit_index=first - 1))

@@ -16,12 +16,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from fencepost.jepsen.crashes.aftermath import kill
 from fencepost.jepsen.crashes.judge import log_difference, opened
 from fencepost.jepsen.crashes.life import Life, little_in_advance
 from fencepost.jepsen.crashes.plan import Plan, State, Writes, make_plan
-from fencepost.jepsen.crashes.recording import Image, RecordingDisk
 from fencepost.jepsen.proof.planting import planted
+from fencepost.jepsen.sim.disk import Image, SimDisk
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.storage.records import record_at
@@ -62,7 +61,7 @@ class Files(NamedTuple):
 
 def find(image: Image, also: Callable[[Any], object] = lambda found: None) -> tuple[Held, Any]:
     """Open everything as a node does. Raises what it raises."""
-    with opened(RecordingDisk(image), ROOT) as found:
+    with opened(SimDisk(image), ROOT) as found:
         log, directory, newest = found.recovered, found.directory, found.snapshots.newest()
         contents = b"" if newest is None else b"".join(found.snapshots.contents(newest))
         logged = (log.hard_state, log.previous_index, log.previous_term, tuple(found.entries), log.commit_index)
@@ -73,18 +72,18 @@ def find(image: Image, also: Callable[[Any], object] = lambda found: None) -> tu
 
 def live(*, closed: bool) -> Files:
     """A life that ends in order, or is killed behind its last write."""
-    disk, plan = RecordingDisk({"/data": None}), make_plan(SEED, STEPS)
+    disk, plan = SimDisk({"/data": None}), make_plan(SEED, STEPS)
     image: Image = {}
     acknowledged = 0
 
     def acknowledge(count: int, what: str) -> None:
         nonlocal image, acknowledged
         if what.startswith("write"):
-            image, acknowledged = kill(disk), count
+            image, acknowledged = disk.image(), count
 
     with logging_to(lambda level, event: None):
         Life(plan, disk, ROOT, acknowledge).run()
-        image = kill(disk) if closed else image
+        image = disk.image() if closed else image
         held, _ = find(image)
     last_segment = max(path for path in image if path.endswith(".log"))
     starts = record_starts(last_segment, image[last_segment] or b"")

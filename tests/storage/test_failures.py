@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import Outcome, StorageError, StorageFull
 from fencepost.storage import segments
@@ -15,7 +16,6 @@ from fencepost.storage.disk import RealDisk
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.reader import read_log
 
-from .faulty_disk import FaultyDisk, FaultyFile
 from .world import FIRST, ROOT, Log, entries, open_directory, open_log, opened, recover
 
 
@@ -35,7 +35,7 @@ def write_three(log: Log) -> None:
 @pytest.mark.usefixtures("nothing_ahead")
 def test_s12_the_first_failure_is_final(operation: str, code: int) -> None:
     """The third sync fails and the fourth would succeed: nothing from there on is acknowledged, ever."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     write_three(log)
     disk.fail(operation, 1, code)
@@ -61,7 +61,7 @@ def test_s12_the_first_failure_is_final(operation: str, code: int) -> None:
 
 def test_s12_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -> None:
     """The process restarts on the same running system, whose cache calls the lost pages clean."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     write_three(log)
     disk.fail("sync_data", 1)
@@ -77,7 +77,7 @@ def test_s12_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -
 
 
 def test_s12_that_test_catches_a_store_that_trusts_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(FaultyFile, "drop_cache", lambda self: None)
+    monkeypatch.setattr(SimFile, "drop_cache", lambda self: None)
     with pytest.raises((AssertionError, StorageError)):
         test_s12_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache()
 
@@ -85,7 +85,7 @@ def test_s12_that_test_catches_a_store_that_trusts_the_cache(monkeypatch: pytest
 @pytest.mark.parametrize("operation", ["sync", "create", "rename", "sync_directory", "truncate", "write"])
 @pytest.mark.usefixtures("nothing_ahead")
 def test_s12_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk, segment_bytes=1100)
     log.wait(log.write(entries(1, 1, size=100)))
     with disk.mutex:
@@ -105,7 +105,7 @@ def test_s12_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 def test_s12_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) -> None:
     """A sync that failed may have lost anything in the file, whoever asked for it."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     disk.fail(operation, 2)
     log.wait(log.write(entries(1, 1)))
@@ -118,7 +118,7 @@ def test_s12_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) ->
 
 def test_s12_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
     """Where blocks are given out late, a sync is what finds the disk full; and what it lost is not known."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     disk.fail("sync_data", 2, errno.ENOSPC)
     log.wait(log.write(entries(1, 1)))
@@ -131,7 +131,7 @@ def test_s12_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
 
 @pytest.mark.usefixtures("nothing_ahead")
 def test_s11_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     for index in range(1, 12):
         log.wait(log.write(entries(index, index)))
@@ -140,14 +140,14 @@ def test_s11_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> Non
         full = disk.after_kill()
         broken = open_log(full)
         before = full.read(ROOT / FIRST)
-        full.capacity = full.used() + room
+        full.capacity_bytes = full.used_bytes + room
         broken.write(entries(12, 12, size=500))
         assert isinstance(broken.wait_failed(), StorageFull)
         assert full.read(ROOT / FIRST) == before
         assert before.startswith(whole)
         assert full.after_power_loss().read(ROOT / FIRST) == before
         broken.close()
-        full.capacity = 1 << 60
+        full.capacity_bytes = 1 << 60
         with opened(full) as again:
             assert again.recovered.entries == entries(1, 11)
             again.wait(again.write(entries(12, 12, size=500)))
@@ -157,16 +157,16 @@ def test_s11_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> Non
 
 def test_s11_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """If even the cut fails, recovery makes it."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
     log = open_log(disk)
     write_three(log)
-    disk.capacity = disk.used() + 30
+    disk.capacity_bytes = disk.used_bytes + 30
     disk.fail("truncate", 1)
     log.write(entries(4, 4))
     log.wait_failed()
     log.close()
-    disk.capacity = 1 << 60
+    disk.capacity_bytes = 1 << 60
     assert read_log(ROOT, disk).torn_bytes > 0
     recovered = recover(disk)
     assert recovered.entries == entries(1, 3)
@@ -175,9 +175,9 @@ def test_s11_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pyte
 
 
 def test_s11_no_space_for_space_in_advance_is_no_failure() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
-    disk.capacity = disk.used() + 8000
+    disk.capacity_bytes = disk.used_bytes + 8000
     for index in range(1, 11):
         log.wait(log.write(entries(index, index)))
     log.close()
@@ -186,21 +186,21 @@ def test_s11_no_space_for_space_in_advance_is_no_failure() -> None:
 
 
 def test_s11_a_start_without_a_free_byte_says_so() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         write_three(log)
-    disk.capacity = disk.used()
+    disk.capacity_bytes = disk.used_bytes
     with pytest.raises(StorageFull, match="no space left") as refusal:
         open_directory(disk)
     assert "free space" in refusal.value.next_step
     assert read_log(ROOT, disk).entries == entries(1, 3)
-    disk.capacity = 1 << 60
+    disk.capacity_bytes = 1 << 60
     assert recover(disk).entries == entries(1, 3)
 
 
 def test_s11_close_on_a_full_disk_is_no_failure() -> None:
     """Everything acknowledged is durable; only the seal is missing."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     write_three(log)
     disk.fail("write", 1, errno.ENOSPC)
@@ -211,7 +211,7 @@ def test_s11_close_on_a_full_disk_is_no_failure() -> None:
 
 def test_s18_a_completion_says_nothing_about_a_later_write() -> None:
     """1..3 of term 1 and their replacement are two writes; each is covered by its own sync only."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     held: list[tuple[int, list[int]]] = []
     log = open_log(disk)
     at_sync = threading.Event()
@@ -238,7 +238,7 @@ def test_s18_a_completion_says_nothing_about_a_later_write() -> None:
 
 def test_s42_writes_happen_though_nobody_waits_for_them() -> None:
     """What the caller stops waiting for is written all the same, in order, and close waits for it."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     stuck = threading.Event()
     go_on = threading.Event()
@@ -264,7 +264,7 @@ def test_s42_writes_happen_though_nobody_waits_for_them() -> None:
 
 
 def test_s13_queued_writes_share_one_sync() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     at_sync = threading.Event()
     go_on = threading.Event()
@@ -287,7 +287,7 @@ def test_s13_queued_writes_share_one_sync() -> None:
 
 
 def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     store, _ = FileLogStore.open(directory)
     log = Log(directory, store, recovered=read_log(ROOT, disk))
@@ -303,7 +303,7 @@ def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
 
 
 def test_s41_close_survives_a_listener_of_failures_that_raises() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     store, _ = FileLogStore.open(directory)
 
@@ -318,7 +318,7 @@ def test_s41_close_survives_a_listener_of_failures_that_raises() -> None:
 
 
 def test_a_store_that_was_never_started_writes_at_close() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     store, recovered = FileLogStore.open(directory)
     Log(directory, store, recovered).write(entries(1, 3))
@@ -330,7 +330,7 @@ def test_a_store_that_was_never_started_writes_at_close() -> None:
 
 def test_s17_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
     """Bugs of the caller, stopped before they reach the disk."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_log(disk)
     log.wait(log.write(entries(1, 5, term=2), hard_state=HardState(2, "n1"), commit_index=3))
     calls = disk.calls["write"]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.raft.core.errors import (
@@ -19,15 +20,12 @@ from fencepost.storage.reader import read_log
 from fencepost.storage.snapshots import FileSnapshotStore
 
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .world import FIRST_TIME_NS, ROOT, entries, entropy, label, open_directory, opened, recover
 
-NOW_NS = FIRST_TIME_NS + 1_000_000
 
-
-def used() -> FaultyDisk:
+def used() -> SimDisk:
     """Of a node that has met n2, knows index 4 to be committed, and has two entries more."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         log.directory.remember_instance("n2", "aa")
         log.wait(log.write(entries(1, 6, term=3), hard_state=HardState(3, "n2"), commit_index=4))
@@ -39,15 +37,15 @@ def alone(prospect: Prospect) -> Configuration:
     return recovered_configuration(prospect.identity.node_id, {"n1": "h:1"}, ())
 
 
-def force(disk: FaultyDisk) -> Prospect:
-    return force_recovery(ROOT, alone, now_ns=NOW_NS, disk=disk, entropy=entropy())
+def force(disk: SimDisk) -> Prospect:
+    return force_recovery(ROOT, alone, disk=disk, entropy=entropy())
 
 
-def check_recovered(disk: FaultyDisk, what: str = "") -> None:
+def check_recovered(disk: SimDisk, what: str = "") -> None:
     """Old entries, one new one, a new incarnation, and nothing remembered of the old one."""
     recovered = recover(disk)
     data = encode_configuration(Configuration(("n1",), addresses=(("n1", "h:1"),)))
-    added = Entry(7, 6, int(EntryKind.CONFIGURATION), NOW_NS, data)
+    added = Entry(7, 6, int(EntryKind.CONFIGURATION), FIRST_TIME_NS + 6, data)
     assert recovered.entries == [*entries(1, 6, term=3), added], what
     assert recovered.hard_state == HardState(6, ""), what
     directory = open_directory(disk)
@@ -86,7 +84,7 @@ def test_a_directory_in_use_is_refused() -> None:
 
 def test_what_is_no_directory_is_refused() -> None:
     with pytest.raises(DirectoryMismatch):
-        force(FaultyDisk())
+        force(SimDisk())
 
 
 def test_the_others_may_stay_as_learners() -> None:
@@ -95,7 +93,7 @@ def test_the_others_may_stay_as_learners() -> None:
 
 
 def test_s27_the_configuration_in_force_is_found_in_log_and_snapshot() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     of_snapshot, in_log = Configuration(("n1", "n4")), Configuration(("n1", "n5"))
     with opened(disk) as log:
         log.wait(log.write(entries(1, 3), hard_state=HardState(1, ""), commit_index=3))
@@ -157,7 +155,7 @@ def test_s14_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it
 
 def test_s14_the_completion_may_itself_be_cut_anywhere() -> None:
     disk = used()
-    halves: list[FaultyDisk] = []
+    halves: list[SimDisk] = []
 
     def after_step(operation: str) -> None:
         if "recovering" in disk.list_directory(ROOT):
@@ -170,7 +168,7 @@ def test_s14_the_completion_may_itself_be_cut_anywhere() -> None:
     assert len(halves) > 5
     for half in halves[::3]:
 
-        def act(acknowledge: Callable[[], None], half: FaultyDisk = half) -> None:
+        def act(acknowledge: Callable[[], None], half: SimDisk = half) -> None:
             force(half)
             acknowledge()
 

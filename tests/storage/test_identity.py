@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.errors import (
     DirectoryLocked,
     DirectoryMismatch,
@@ -23,14 +24,13 @@ from fencepost.storage.disk import RealDisk
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.reader import load_identity, read_log
 
-from .faulty_disk import FaultyDisk
 from .world import FIRST, ROOT, entries, open_directory, opened, recover
 
 STATE_FILES = ("identity", "boot", "instances", "log/manifest")
 
 
-def used_directory() -> FaultyDisk:
-    disk = FaultyDisk()
+def used_directory() -> SimDisk:
+    disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 2))
         log.directory.remember_instance("n2", "aa")
@@ -38,7 +38,7 @@ def used_directory() -> FaultyDisk:
 
 
 def test_a_new_directory_knows_who_it_is() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     assert (directory.cluster_id, directory.incarnation, directory.node_id) == ("c1", 1, "n1")
     assert directory.voters == ("n1", "n2", "n3")
@@ -76,7 +76,7 @@ def test_s57_the_voters_of_formatting_stay() -> None:
 
 
 def test_s56_a_directory_with_foreign_files_is_refused_and_left_alone() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     disk.make_directory(ROOT.parent)
     disk.make_directory(ROOT)
     disk.open(ROOT / "thesis.tex", create=True).close()
@@ -86,7 +86,7 @@ def test_s56_a_directory_with_foreign_files_is_refused_and_left_alone() -> None:
 
 
 def test_a_fresh_file_system_counts_as_empty() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     disk.make_directory(ROOT.parent)
     disk.make_directory(ROOT)
     disk.make_directory(ROOT / "lost+found")
@@ -104,7 +104,7 @@ def test_s04_a_missing_state_file_over_data_is_refused(name: str) -> None:
 
 def test_s04_a_missing_log_is_refused() -> None:
     disk = used_directory()
-    disk.unlink(ROOT / "log")
+    del disk.node(ROOT).seen["log"]
     with pytest.raises(StorageCorrupt, match="missing"):
         recover(disk)
 

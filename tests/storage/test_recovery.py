@@ -9,6 +9,7 @@ import msgpack
 import pytest
 import structlog
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.storage import progress, recovery
@@ -19,7 +20,6 @@ from fencepost.storage.recovery import Replay
 from fencepost.storage.segments import segment_number
 from fencepost.storage.standing import LogState
 
-from .faulty_disk import FaultyDisk
 from .world import ROOT, entries, open_directory, opened, recover
 
 PATH = Path("/x.log")
@@ -157,7 +157,7 @@ def test_s03_the_first_term_is_never_below_the_last_entrys(
 
 
 def test_s03_a_raised_term_is_durable_and_stays() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 3, term=5))
     for _ in range(3):
@@ -169,20 +169,20 @@ def test_s03_a_raised_term_is_durable_and_stays() -> None:
 
 
 def test_opening_and_closing_does_not_make_the_log_grow() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 3))
     recover(disk)
-    size = disk.used()
+    size = disk.used_bytes
     for _ in range(3):
         recover(disk)
-    assert disk.used() == size
+    assert disk.used_bytes == size
 
 
 def test_a_reader_beside_a_writer_is_not_misled() -> None:
     """What it reads while a record is written may look like damage; it looks again."""
 
-    class Racing(FaultyDisk):
+    class Racing(SimDisk):
         """Once, shows a hole where the second of three records is still to come."""
 
         hole = b"2:1:"
@@ -194,7 +194,7 @@ def test_a_reader_beside_a_writer_is_not_misled() -> None:
                 self.hole = b"never"
             return data
 
-    quiet = FaultyDisk()
+    quiet = SimDisk()
     with opened(quiet) as log:
         for index in range(1, 4):
             log.wait(log.write(entries(index, index)))
@@ -206,7 +206,7 @@ def test_a_reader_beside_a_writer_is_not_misled() -> None:
 
 def test_a_manifest_that_grows_while_it_is_read() -> None:
     """A roll between looking at the manifest and at the folder."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     instance = bytes.fromhex(directory.instance_id)
     directory.close()
@@ -224,7 +224,7 @@ def test_what_is_no_segment(name: str) -> None:
 
 
 def test_a_long_recovery_says_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):
             log.wait(log.write(entries(index, index, size=200)))

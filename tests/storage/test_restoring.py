@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import (
@@ -27,7 +28,6 @@ from fencepost.storage.restoring import restore_directory, restored_configuratio
 
 from ..damage import flipped
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .saved import CONTENTS, FILE, backup_label, restore, save, saved, start, with_folder
 from .world import ROOT, VOTERS, entries, label, opened
 
@@ -59,7 +59,7 @@ def test_a_file_that_is_there_is_not_replaced_unasked() -> None:
 
 
 def test_a_file_that_came_while_another_was_written_is_not_replaced() -> None:
-    disk = with_folder(FaultyDisk())
+    disk = with_folder(SimDisk())
     draft = BackupDraft(disk, FILE, backup_label())
     disk.open(FILE, create=True).close()
     with pytest.raises(SnapshotExists):
@@ -67,7 +67,7 @@ def test_a_file_that_came_while_another_was_written_is_not_replaced() -> None:
 
 
 def test_s14_saving_may_be_cut_anywhere_and_leaves_nothing_or_all_of_it() -> None:
-    disk = with_folder(FaultyDisk())
+    disk = with_folder(SimDisk())
 
     def act(acknowledge: Callable[[], None]) -> None:
         save(disk)
@@ -116,7 +116,7 @@ def test_s55_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
 
 
 def test_s11_a_snapshot_that_does_not_fit_leaves_nothing() -> None:
-    disk = with_folder(FaultyDisk())
+    disk = with_folder(SimDisk())
     draft = BackupDraft(disk, FILE, backup_label())
     disk.fail("write", 1, errno.ENOSPC)
     with pytest.raises(StorageFull):
@@ -125,7 +125,7 @@ def test_s11_a_snapshot_that_does_not_fit_leaves_nothing() -> None:
     assert disk.list_directory(FILE.parent) == []
 
 
-def names_in_root(disk: FaultyDisk) -> list[str]:
+def names_in_root(disk: SimDisk) -> list[str]:
     try:
         return disk.list_directory(ROOT)
     except FileNotFoundError:

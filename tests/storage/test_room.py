@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import structlog
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageFull
 from fencepost.storage.disk import RealDisk
@@ -22,14 +23,13 @@ from fencepost.storage.room import LOOK_EVERY_BYTES
 from fencepost.storage.spare import SPARE
 
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .world import ROOT, Log, entries, open_directory, opened, recover
 
 RESERVE_BYTES = 8192
 NO_LIMIT = 1 << 60
 
 
-def open_with_reserve(disk: FaultyDisk, *, low_bytes: int = 0, segment_bytes: int = 1 << 20) -> Log:
+def open_with_reserve(disk: SimDisk, *, low_bytes: int = 0, segment_bytes: int = 1 << 20) -> Log:
     directory = open_directory(disk, reserve_bytes=RESERVE_BYTES)
     try:
         store, recovered = FileLogStore.open(directory, segment_bytes=segment_bytes, low_bytes=low_bytes)
@@ -41,13 +41,13 @@ def open_with_reserve(disk: FaultyDisk, *, low_bytes: int = 0, segment_bytes: in
     return log
 
 
-def has_reserve(disk: FaultyDisk) -> bool:
+def has_reserve(disk: SimDisk) -> bool:
     return RESERVE in disk.list_directory(ROOT) and disk.size(ROOT / RESERVE) == RESERVE_BYTES
 
 
-def fill(disk: FaultyDisk) -> None:
+def fill(disk: SimDisk) -> None:
     """Somebody else takes what is left."""
-    disk.capacity = disk.used()
+    disk.capacity_bytes = disk.used_bytes
 
 
 def write_until_it_fails(log: Log, size: int = 500) -> int:
@@ -61,7 +61,7 @@ def write_until_it_fails(log: Log, size: int = 500) -> int:
 
 
 def test_the_reserve_is_made_once_and_is_the_directorys_own() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     for _ in range(2):
         log = open_with_reserve(disk)
         assert log.store.status().reserve_held
@@ -71,16 +71,16 @@ def test_the_reserve_is_made_once_and_is_the_directorys_own() -> None:
 
 
 def test_the_last_room_is_not_taken_for_a_reserve() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     recover(disk)
-    disk.capacity = disk.used() + PLENTY * RESERVE_BYTES - 1
+    disk.capacity_bytes = disk.used_bytes + PLENTY * RESERVE_BYTES - 1
     log = open_with_reserve(disk)
     assert not log.store.status().reserve_held
     log.close()
 
 
 def test_nobody_waits_for_a_write_until_the_room_was_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     seen: list[str] = []
     with opened(disk, segment_bytes=8 << 20, stepped=True) as log:
         look = disk.free_bytes
@@ -97,7 +97,7 @@ def test_nobody_waits_for_a_write_until_the_room_was_looked_at(monkeypatch: pyte
 
 
 def test_s11_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1), hard_state=HardState(1, "n1")))
     fill(disk)
@@ -114,7 +114,7 @@ def test_s11_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
         # Nothing half-written stays, and what was acknowledged is there.
         assert read_log(ROOT, left).torn_bytes == 0
         assert read_log(ROOT, left).last_index == held
-        left.capacity = NO_LIMIT
+        left.capacity_bytes = NO_LIMIT
         again = open_with_reserve(left)
         assert again.recovered.last_index == held
         assert has_reserve(left)
@@ -124,10 +124,10 @@ def test_s11_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
 
 def test_s11_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -> None:
     """Half of it is written, cut away, the reserve deleted, and all of it written: every boundary."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 3), hard_state=HardState(1, "n1")))
-    disk.capacity = disk.used() + 700
+    disk.capacity_bytes = disk.used_bytes + 700
     # Into what is there in zeros first, then over its end.
     whole = [*entries(1, 3), *entries(4, 4, size=6000)]
 
@@ -146,7 +146,7 @@ def test_s11_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -
 
 
 def test_s11_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=16 * 512)
     for index in range(1, 41):
         log.wait(log.write(entries(index, index, size=900), commit_index=index - 1))
@@ -166,7 +166,7 @@ def test_s11_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -
 
 @pytest.mark.parametrize("segment_bytes", [1 << 20, 16 * 512])
 def test_s11_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: int) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=segment_bytes)
     for index in range(1, 12):
         log.wait(log.write(entries(index, index, size=900)))
@@ -181,7 +181,7 @@ def test_s11_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: i
 
 
 def test_s11_a_start_without_a_free_byte_or_a_reserve_says_so_and_harms_nothing() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, stepped=True) as log:
         log.wait(log.write(entries(1, 3)))
     fill(disk)
@@ -191,14 +191,14 @@ def test_s11_a_start_without_a_free_byte_or_a_reserve_says_so_and_harms_nothing(
             open_with_reserve(disk)
         assert "free space on the file system of /data/n1, then start the node again" in refusal.value.next_step
     assert {name: disk.read(ROOT / "log" / name) for name in disk.list_directory(ROOT / "log")} == before
-    disk.capacity = NO_LIMIT
+    disk.capacity_bytes = NO_LIMIT
     log = open_with_reserve(disk)
     assert log.recovered.entries == entries(1, 3)
     log.close()
 
 
 def test_s11_s21_an_instance_is_remembered_on_a_full_disk() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk, reserve_bytes=RESERVE_BYTES)
     fill(disk)
     directory.remember_instance("n2", "aa")
@@ -208,7 +208,7 @@ def test_s11_s21_an_instance_is_remembered_on_a_full_disk() -> None:
 
 
 def test_s12_a_sync_that_finds_no_room_is_final_whatever_could_be_given_up() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1)))
     disk.fail("sync_data", 1, 28)
@@ -220,7 +220,7 @@ def test_s12_a_sync_that_finds_no_room_is_final_whatever_could_be_given_up() -> 
 
 
 def test_s11_a_spare_segment_is_given_up_before_the_reserve() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=16 * 512)
     index = 0
     while SPARE not in disk.list_directory(ROOT / "log"):
@@ -241,23 +241,23 @@ def events(lines: list[Any]) -> list[str]:
 
 
 def test_a_warning_comes_before_the_disk_is_full_and_once() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk, low_bytes=100_000)
     with structlog.testing.capture_logs() as lines:
-        disk.capacity = disk.used() + 200_000
+        disk.capacity_bytes = disk.used_bytes + 200_000
         log.wait(log.write(entries(1, 1)))
         log.store.seal()
         assert events(lines) == []
         assert not log.store.status().low
         for room in (99_000, 50_000, 110_000):
-            disk.capacity = disk.used() + room
+            disk.capacity_bytes = disk.used_bytes + room
             log.wait(log.write(entries(log.sequence + 1, log.sequence + 1)))
             log.store.seal()
             assert log.store.status().low
             assert log.store.status().free_bytes <= room
         # A disk that stands at the mark does not fill the journal.
         assert events(lines) == ["disk_low"]
-        disk.capacity = disk.used() + 200_000
+        disk.capacity_bytes = disk.used_bytes + 200_000
         log.wait(log.write(entries(log.sequence + 1, log.sequence + 1)))
         log.store.seal()
     assert events(lines) == ["disk_low", "disk_ample"]
@@ -269,9 +269,9 @@ def test_a_warning_comes_before_the_disk_is_full_and_once() -> None:
 
 
 def test_a_disk_that_is_low_at_the_start_is_told_at_the_start() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     recover(disk)
-    disk.capacity = disk.used() + 50_000
+    disk.capacity_bytes = disk.used_bytes + 50_000
     with structlog.testing.capture_logs() as lines:
         log = open_with_reserve(disk, low_bytes=100_000)
     assert events(lines) == ["disk_low"]
@@ -279,9 +279,9 @@ def test_a_disk_that_is_low_at_the_start_is_told_at_the_start() -> None:
 
 
 def test_under_the_mark_nothing_is_kept_for_later() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_with_reserve(disk, low_bytes=1 << 40, segment_bytes=16 * 512)
-    disk.capacity = disk.used() + (1 << 20)
+    disk.capacity_bytes = disk.used_bytes + (1 << 20)
     for index in range(1, 30):
         compact_to = index - 2 if index % 9 == 0 else 0
         log.wait(log.write(entries(index, index, size=900), commit_index=index - 1, compact_to=compact_to))

@@ -8,6 +8,7 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.ports import SnapshotStore
@@ -16,7 +17,6 @@ from fencepost.storage.snapshot_files import SnapshotFile
 from fencepost.storage.snapshots import FileSnapshotStore
 
 from . import snapshot_contract as contract
-from .faulty_disk import FaultyDisk, FaultyFile
 from .memory_snapshots import MemorySnapshotStore
 from .snapshot_contract import CHECKS, Check
 from .world import FakeWorld, RealWorld, open_directory
@@ -70,8 +70,8 @@ def test_in_memory(check: Check) -> None:
 
 def test_on_a_disk_of_short_writes() -> None:
     """S13: a write may take fewer bytes than it was given."""
-    disk = FaultyDisk()
-    disk.most_per_write = 1000
+    disk = SimDisk()
+    disk.write_bytes_max = 1000
     contract.what_is_received_is_there_once_it_is_finished(OnFiles(FakeWorld(disk)))
 
 
@@ -80,17 +80,17 @@ def test_on_a_disk_of_short_writes() -> None:
 
 def not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     """Named before its contents are on the disk (S14)."""
-    monkeypatch.setattr(FaultyFile, "sync", lambda self: None)
+    monkeypatch.setattr(SimFile, "sync", lambda self: None)
 
 
 def name_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = FaultyDisk.sync_directory
+    genuine = SimDisk.sync_directory
 
-    def skip(self: FaultyDisk, path: Path) -> None:
+    def skip(self: SimDisk, path: Path) -> None:
         if path.name != "snapshots":
             genuine(self, path)
 
-    monkeypatch.setattr(FaultyDisk, "sync_directory", skip)
+    monkeypatch.setattr(SimDisk, "sync_directory", skip)
 
 
 def never_pruned(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core import configuration as configurations
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
@@ -23,7 +24,6 @@ from fencepost.storage.snapshot_files import Owner, encode_header, snapshot_name
 from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
 
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .test_compaction import TrimmedMeanwhile, format_1
 from .world import ROOT, label, label_of, open_directory, opened, recover
 
@@ -31,7 +31,7 @@ FOLDER = ROOT / "snapshots"
 CONTENTS = b"contents of a snapshot, " * 60
 
 
-def open_store(disk: FaultyDisk) -> FileSnapshotStore:
+def open_store(disk: SimDisk) -> FileSnapshotStore:
     directory = open_directory(disk)
     try:
         return FileSnapshotStore.open(directory)
@@ -39,19 +39,19 @@ def open_store(disk: FaultyDisk) -> FileSnapshotStore:
         directory.close()
 
 
-def with_snapshots(*indexes: int) -> FaultyDisk:
-    disk = FaultyDisk()
+def with_snapshots(*indexes: int) -> SimDisk:
+    disk = SimDisk()
     store = open_store(disk)
     for index in indexes:
         store.write(label(index), [CONTENTS])
     return disk
 
 
-def names(disk: FaultyDisk) -> list[str]:
+def names(disk: SimDisk) -> list[str]:
     return sorted(disk.list_directory(FOLDER))
 
 
-def newest_of(disk: FaultyDisk) -> Snapshot | None:
+def newest_of(disk: SimDisk) -> Snapshot | None:
     return open_store(disk).newest()
 
 
@@ -109,14 +109,14 @@ def test_s12_a_failed_deletion_is_final_too() -> None:
 def test_s11_a_full_disk_leaves_nothing_and_space_alone_mends_it(room: int, how: str) -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
-    used = disk.used()
-    disk.capacity = used + room
+    used = disk.used_bytes
+    disk.capacity_bytes = used + room
     with pytest.raises(StorageFull, match="no space left"):
         WRITES[how](store)
     assert names(disk) == [snapshot_name(label(10))]
-    assert disk.used() == used
+    assert disk.used_bytes == used
     assert store.newest() == label_of(CONTENTS, 10)
-    disk.capacity = 1 << 60
+    disk.capacity_bytes = 1 << 60
     WRITES[how](store)
     assert newest_of(disk.after_power_loss()) == label_of(CONTENTS, 20)
 
@@ -126,17 +126,17 @@ def test_s11_what_was_received_before_the_disk_was_full_is_forgotten() -> None:
     store = open_store(disk)
     snapshot = label_of(CONTENTS, 20)
     store.store_chunk(snapshot, 0, CONTENTS[:100])
-    disk.capacity = disk.used()
+    disk.capacity_bytes = disk.used_bytes
     with pytest.raises(StorageFull):
         store.store_chunk(snapshot, 100, CONTENTS[100:])
-    disk.capacity = 1 << 60
+    disk.capacity_bytes = 1 << 60
     assert store.store_chunk(snapshot, 100, CONTENTS[100:]) == 0
     assert not store.finish(snapshot)
 
 
 def test_an_error_of_whoever_makes_the_contents_is_not_the_disks() -> None:
     """Even one of the disk's own kind: it came from elsewhere, and the next snapshot may be written."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     store = open_store(disk)
 
     def broken() -> Iterator[bytes]:
@@ -195,7 +195,7 @@ def test_s14_the_newest_is_the_old_one_or_the_new_one(how: str) -> None:
 
 
 def test_what_a_crash_left_half_made_is_deleted_at_the_next_open() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     store = open_store(disk)
     store.store_chunk(label_of(CONTENTS, 20), 0, CONTENTS)
     assert names(disk) == ["receiving.tmp"]
@@ -231,7 +231,7 @@ def test_s10_a_newest_that_is_too_short_or_too_long_is_refused() -> None:
 
 
 def test_more_are_kept_where_more_are_asked_for_and_never_less_than_two() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     directory = open_directory(disk)
     store = FileSnapshotStore.open(directory, kept=3)
     made = [store.write(label(index), [CONTENTS]) for index in (10, 20, 30, 40)]
@@ -271,13 +271,13 @@ def test_a_snapshot_under_another_name_or_in_another_directory_is_refused() -> N
             assert newest_of(disk) == made
 
 
-def own_instance(disk: FaultyDisk) -> bytes:
+def own_instance(disk: SimDisk) -> bytes:
     directory = open_directory(disk)
     directory.close()
     return bytes.fromhex(directory.instance_id)
 
 
-def own(disk: FaultyDisk) -> Owner:
+def own(disk: SimDisk) -> Owner:
     return Owner(own_instance(disk), 1)
 
 
@@ -296,7 +296,7 @@ def test_s55_a_newer_format_is_refused_and_left_alone() -> None:
 
 def test_s55_a_configuration_that_this_version_does_not_know_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """An intact file, so it is no damage; and going on without a part of it would lose that part."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     store = open_store(disk)
     genuine = configurations.encode_configuration
     with monkeypatch.context() as patch:
@@ -307,7 +307,7 @@ def test_s55_a_configuration_that_this_version_does_not_know_is_refused(monkeypa
 
 
 def test_s55_another_group_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     store = open_store(disk)
     with monkeypatch.context() as patch:
         patch.setattr(snapshot_files, "GROUP", 3)
@@ -326,7 +326,7 @@ def test_a_directory_of_a_version_without_snapshots_gets_a_place_for_them() -> N
         assert len(recover(again).entries) == 9, what
 
 
-def _open(disk: FaultyDisk) -> None:
+def _open(disk: SimDisk) -> None:
     open_store(disk)
 
 
@@ -335,7 +335,7 @@ def test_s21_snapshots_without_an_identity_are_refused() -> None:
     disk = with_snapshots(10)
     disk.unlink(ROOT / "identity")
     for name in ("boot", "instances", "log"):
-        disk.unlink(ROOT / name)
+        del disk.node(ROOT).seen[name]
     with pytest.raises(StorageCorrupt, match="it is missing, but there is snapshots"):
         open_directory(disk)
     disk.open(ROOT / "identity.new", create=True).close()
@@ -387,7 +387,7 @@ def test_names_are_compared_as_numbers() -> None:
 def test_s14_a_log_that_does_not_reach_back_to_the_newest_snapshot_is_refused(
     newest: Snapshot | None, begins: tuple[int, int], complaint: str
 ) -> None:
-    with opened(FaultyDisk()) as log:
+    with opened(SimDisk()) as log:
         found = log.recovered._replace(previous_index=begins[0], previous_term=begins[1])
     if not complaint:
         check_log_follows(FOLDER, newest, found)
@@ -421,7 +421,7 @@ def test_a_reader_beside_a_store_that_goes_on_is_not_misled() -> None:
 
 
 def test_a_configuration_of_any_length_has_room_in_the_header() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     store = open_store(disk)
     last = None
     for length in range(300, 520, 3):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.storage import segments
@@ -16,7 +17,6 @@ from fencepost.storage.segments import HEADER_BYTES, decode_segment_header, segm
 from fencepost.storage.spare import SPARE, Spare
 
 from .crashes import crash_at_every_step
-from .faulty_disk import FaultyDisk
 from .world import ROOT, Log, entries, open_log, opened, recover
 
 SPARE_PATH = ROOT / "log" / SPARE
@@ -30,7 +30,7 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments, "_ZEROS", bytes(1024))
 
 
-def open_stepped(disk: FaultyDisk) -> Log:
+def open_stepped(disk: SimDisk) -> Log:
     return open_log(disk, segment_bytes=SEGMENT_BYTES, stepped=True)
 
 
@@ -40,11 +40,11 @@ def write_each(log: Log, first: int, last: int, *, size: int = 900) -> None:
         log.wait(log.write(entries(index, index, size=size), commit_index=index - 1))
 
 
-def has_spare(disk: FaultyDisk) -> bool:
+def has_spare(disk: SimDisk) -> bool:
     return SPARE in disk.list_directory(ROOT / "log")
 
 
-def write_into_a_recycled_segment(disk: FaultyDisk) -> Log:
+def write_into_a_recycled_segment(disk: SimDisk) -> Log:
     """A log whose segment in use is a recycled one, with a record of its own in front of older ones."""
     log = open_stepped(disk)
     log.write(hard_state=HardState(1, "n1"))
@@ -57,7 +57,7 @@ def write_into_a_recycled_segment(disk: FaultyDisk) -> Log:
     return log
 
 
-def active(disk: FaultyDisk, log: Log) -> tuple[bytes, int, int]:
+def active(disk: SimDisk, log: Log) -> tuple[bytes, int, int]:
     """The content of the segment in use, its seed, and where its last record ends."""
     status = log.store.status()
     path = ROOT / "log" / segment_name(status.segment)
@@ -65,13 +65,13 @@ def active(disk: FaultyDisk, log: Log) -> tuple[bytes, int, int]:
     return data, decode_segment_header(path, data, 1).seed, status.segment_bytes
 
 
-def old_seeds(disk: FaultyDisk, log: Log) -> bool:
+def old_seeds(disk: SimDisk, log: Log) -> bool:
     data, _, end = active(disk, log)
     return any(data[end:])
 
 
 def test_a_segment_that_was_given_up_is_the_next_one() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
     first = disk.node(ROOT / "log" / segment_name(1))
@@ -90,7 +90,7 @@ def test_a_segment_that_was_given_up_is_the_next_one() -> None:
 
 
 def test_old_records_are_none_of_the_new_segment_and_no_torn_write() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     data, seed, end = active(disk, log)
     assert record_at(data, seed, end) is None
@@ -107,7 +107,7 @@ def test_old_records_are_none_of_the_new_segment_and_no_torn_write() -> None:
 
 
 def test_damage_in_a_recycled_segment_is_still_told_from_a_torn_write() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     write_each(log, 15, 17, size=300)
     data, seed, _end = active(disk, log)
@@ -134,7 +134,7 @@ def test_damage_in_a_recycled_segment_is_still_told_from_a_torn_write() -> None:
 
 def test_every_sector_of_a_record_in_a_recycled_segment_may_be_lost() -> None:
     """Then what was there before is there: an old record's sector, or the end mark."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     before, _, start = active(disk, log)
     log.wait(log.write(entries(15, 15, size=2000)))
@@ -154,7 +154,7 @@ def test_every_sector_of_a_record_in_a_recycled_segment_may_be_lost() -> None:
 
 
 def test_a_salt_under_which_an_old_record_would_count_is_not_used() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, segment_bytes=SEGMENT_BYTES, stepped=True) as log:
         write_each(log, 1, 7)
     path = ROOT / "log" / segment_name(1)
@@ -168,7 +168,7 @@ def test_a_salt_under_which_an_old_record_would_count_is_not_used() -> None:
 
 
 def test_a_segment_of_zeros_is_ready_when_the_one_in_use_is_full() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     sizes: list[int] = []
     while log.store.status().segment == 1:
@@ -188,7 +188,7 @@ def test_a_segment_of_zeros_is_ready_when_the_one_in_use_is_full() -> None:
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 def test_a_failure_while_preparing(operation: str, code: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """No room is no failure: the segment is made when it is needed. Anything else is final (S12)."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     genuine = Spare.prepare
     failed = False
@@ -214,7 +214,7 @@ def test_a_failure_while_preparing(operation: str, code: int, monkeypatch: pytes
 
 @pytest.mark.parametrize("operation", ["rename", "write", "sync_data", "sync_directory", "sync"])
 def test_s12_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
     log.wait(log.write(compact_to=4, commit_index=7))
@@ -233,7 +233,7 @@ def test_s12_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> No
 
 def test_s14_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
     """Give up, rename, new header, new name, manifest, use: every boundary, and what is written after it."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     recycled = 0
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -266,7 +266,7 @@ def test_s14_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
 
 
 def test_a_segment_with_a_damaged_header_is_deleted_and_not_recycled() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
     path = ROOT / "log" / segment_name(1)
@@ -282,7 +282,7 @@ def test_a_segment_with_a_damaged_header_is_deleted_and_not_recycled() -> None:
 
 def test_who_reads_beside_a_writer_that_recycles_reads_the_log() -> None:
     """At every step of it: what a reading meets half made it does not take for damage."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
     log.wait(log.write(compact_to=4, commit_index=7))

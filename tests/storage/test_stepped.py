@@ -8,26 +8,26 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageError, StorageFull
 from fencepost.storage.identity import read_identity
 from fencepost.storage.recovery import load_log
 
-from .faulty_disk import FaultyDisk
 from .world import ROOT, Log, entries, open_log, recover
 
 
-def open_stepped(disk: FaultyDisk, *, segment_bytes: int = 1 << 20) -> Log:
+def open_stepped(disk: SimDisk, *, segment_bytes: int = 1 << 20) -> Log:
     return open_log(disk, segment_bytes=segment_bytes, stepped=True)
 
 
-def is_sealed(disk: FaultyDisk) -> bool:
+def is_sealed(disk: SimDisk) -> bool:
     left = disk.after_power_loss()
     return load_log(left, ROOT / "log", bytes.fromhex(read_identity(left, ROOT).instance_id)).sealed
 
 
 def test_nothing_happens_between_two_steps() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     before = threading.active_count()
     log = open_stepped(disk)
     calls = dict(disk.calls)
@@ -46,7 +46,7 @@ def test_nothing_happens_between_two_steps() -> None:
 
 
 def test_a_seal_is_written_when_asked_for_and_only_where_it_says_something() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     assert not log.store.seal()
     log.write(entries(1, 1))
@@ -67,7 +67,7 @@ def test_a_seal_is_written_when_asked_for_and_only_where_it_says_something() -> 
 @pytest.mark.parametrize(("code", "kind"), [(errno.EIO, StorageError), (errno.ENOSPC, StorageFull)])
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 def test_s12_the_first_failure_of_a_step_is_final(operation: str, code: int, kind: type[StorageError]) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))
     disk.fail(operation, 1, code)
@@ -86,7 +86,7 @@ def test_s12_the_first_failure_of_a_step_is_final(operation: str, code: int, kin
 
 
 def test_s12_a_seal_that_fails_is_final_too() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))
     disk.fail("sync_data", 1)
@@ -99,7 +99,7 @@ def test_s12_a_seal_that_fails_is_final_too() -> None:
 
 
 def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
 
     def refuse(sequence: int) -> None:
@@ -113,7 +113,7 @@ def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
 
 
 def test_s42_close_does_the_steps_that_were_not_made() -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 6):
         log.write(entries(index, index))
@@ -124,9 +124,9 @@ def test_s42_close_does_the_steps_that_were_not_made() -> None:
 
 def steps_of_a_life(stepped: bool) -> list[str]:
     """What a store does to its disk, operation by operation, and at which bytes."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     seen: list[str] = []
-    disk.after_step = lambda operation: seen.append(f"{operation} {disk.used()}")
+    disk.after_step = lambda operation: seen.append(f"{operation} {disk.used_bytes}")
     log = open_log(disk, segment_bytes=1100, stepped=stepped)
     for index in range(1, 11):
         sequence = log.write(
@@ -158,14 +158,14 @@ def closed(log: Log) -> None:
     ],
 )
 def test_a_drive_is_chosen_once(misuse: Callable[[Log], None]) -> None:
-    log = open_stepped(FaultyDisk())
+    log = open_stepped(SimDisk())
     with pytest.raises(AssertionError):
         misuse(log)
     log.close()
 
 
 def test_a_store_with_a_thread_is_not_stepped() -> None:
-    log = open_log(FaultyDisk())
+    log = open_log(SimDisk())
     for drive in (log.store.step, log.store.seal):
         with pytest.raises(AssertionError, match="without a thread"):
             drive()

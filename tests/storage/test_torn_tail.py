@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.storage import records, segments
@@ -16,7 +17,6 @@ from fencepost.storage.reader import read_log
 from fencepost.storage.recovery import load_log
 from fencepost.storage.segments import HEADER_BYTES, decode_segment_header
 
-from .faulty_disk import FaultyDisk
 from .world import FIRST, ROOT, entries, open_log, opened, recover
 
 Damage = Callable[[bytes], bytes]
@@ -26,12 +26,12 @@ STRIDES = pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mar
 
 
 @pytest.fixture(scope="module")
-def running() -> tuple[FaultyDisk, bytes, list[int]]:
+def running() -> tuple[SimDisk, bytes, list[int]]:
     """A killed node's disk: one segment of single-entry records, and where each of them begins.
 
     The last offset is the end of the last record; the zeros written in advance are left out.
     """
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         for index in range(1, SYNCED + 2):
             # Long enough to have sectors inside, the last one most of all.
@@ -48,13 +48,13 @@ def running() -> tuple[FaultyDisk, bytes, list[int]]:
     return left, data[: starts[-1]], starts
 
 
-def damaged(disk: FaultyDisk, data: bytes) -> FaultyDisk:
+def damaged(disk: SimDisk, data: bytes) -> SimDisk:
     copy = disk.after_kill()
     copy.poke(ROOT / FIRST, data)
     return copy
 
 
-def assert_repaired(disk: FaultyDisk, kept: int, size: int) -> None:
+def assert_repaired(disk: SimDisk, kept: int, size: int) -> None:
     """Exactly ``kept`` entries; the cut is durable at once; writing goes on behind it."""
     log = open_log(disk)
     assert [entry.index for entry in log.recovered.entries] == list(range(1, kept + 1))
@@ -71,7 +71,7 @@ def assert_repaired(disk: FaultyDisk, kept: int, size: int) -> None:
 
 
 @STRIDES
-def test_s09_every_cut_offset_of_the_last_record(running: tuple[FaultyDisk, bytes, list[int]], stride: int) -> None:
+def test_s09_every_cut_offset_of_the_last_record(running: tuple[SimDisk, bytes, list[int]], stride: int) -> None:
     disk, data, starts = running
     start, end = starts[-2], starts[-1]
     for cut in range(start, end, stride):
@@ -80,7 +80,7 @@ def test_s09_every_cut_offset_of_the_last_record(running: tuple[FaultyDisk, byte
         assert_repaired(torn, SYNCED, end)
 
 
-def test_s09_every_sector_of_the_last_record_zeroed(running: tuple[FaultyDisk, bytes, list[int]]) -> None:
+def test_s09_every_sector_of_the_last_record_zeroed(running: tuple[SimDisk, bytes, list[int]]) -> None:
     disk, data, starts = running
     start, end = starts[-2], starts[-1]
     assert start % 512 == 0
@@ -90,7 +90,7 @@ def test_s09_every_sector_of_the_last_record_zeroed(running: tuple[FaultyDisk, b
         assert_repaired(torn, SYNCED, end)
 
 
-def test_s09_a_zero_tail_of_four_mebibytes(running: tuple[FaultyDisk, bytes, list[int]]) -> None:
+def test_s09_a_zero_tail_of_four_mebibytes(running: tuple[SimDisk, bytes, list[int]]) -> None:
     disk, data, starts = running
     assert_repaired(damaged(disk, data + bytes(4 << 20)), SYNCED + 1, starts[-1] + 4096)
     assert_repaired(damaged(disk, data[: starts[-2]] + bytes(4 << 20)), SYNCED, starts[-1])
@@ -101,14 +101,14 @@ def test_s09_a_zero_tail_of_four_mebibytes(running: tuple[FaultyDisk, bytes, lis
 
 def test_s09_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
     """Out of order and with gaps, also where space had been written in advance."""
-    disk = FaultyDisk()
-    images: list[FaultyDisk] = []
+    disk = SimDisk()
+    images: list[SimDisk] = []
     with opened(disk) as log:
         log.wait(log.write(entries(1, 2)))
 
         def after(step: str) -> None:
             if step == "write":
-                images.extend(disk.after_torn_power_loss(Random(seed)) for seed in range(60))
+                images.extend(disk.after_power_loss(Random(seed)) for seed in range(60))
 
         disk.after_step = after
         log.wait(log.write(entries(3, 3, size=6000)))
@@ -121,7 +121,7 @@ def test_s09_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
 
 @STRIDES
 def test_s10_every_bit_flip_is_repaired_as_promised_or_refused(
-    running: tuple[FaultyDisk, bytes, list[int]], stride: int
+    running: tuple[SimDisk, bytes, list[int]], stride: int
 ) -> None:
     """In the last record: as a torn write, the documented limit. Anywhere before: refused, naming the place."""
     disk, data, starts = running
@@ -147,7 +147,7 @@ def test_s10_every_bit_flip_is_repaired_as_promised_or_refused(
                 assert f"offset {start}, log index {index}:" in refusal.value.message
 
 
-def test_every_truncation_of_a_log_is_a_prefix(running: tuple[FaultyDisk, bytes, list[int]]) -> None:
+def test_every_truncation_of_a_log_is_a_prefix(running: tuple[SimDisk, bytes, list[int]]) -> None:
     """Bytes missing at the end of the last segment cannot be told from a torn write; a header cut is refused."""
     disk, data, starts = running
     whole = read_log(ROOT, damaged(disk, data)).entries
@@ -163,7 +163,7 @@ def test_every_truncation_of_a_log_is_a_prefix(running: tuple[FaultyDisk, bytes,
 
 def test_s10_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
     """The seal is a record behind the last entry: the limit of the last record does not reach it."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 1))
     data = disk.read(ROOT / FIRST)
@@ -177,7 +177,7 @@ def test_s10_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None
 
 def test_s10_a_quiet_log_is_sealed_while_it_is_open() -> None:
     """An idle node that is killed: what it wrote last is told from a torn write all the same."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     sealed = threading.Event()
     log = open_log(disk, seal_after_s=0.001)
     try:
@@ -201,7 +201,7 @@ def test_s10_a_quiet_log_is_sealed_while_it_is_open() -> None:
         recover(left)
 
 
-def _is_sealed(disk: FaultyDisk) -> bool:
+def _is_sealed(disk: SimDisk) -> bool:
     left = disk.after_power_loss()
     instance = bytes.fromhex(read_identity(left, ROOT).instance_id)
     return load_log(left, ROOT / "log", instance).sealed
@@ -209,7 +209,7 @@ def _is_sealed(disk: FaultyDisk) -> bool:
 
 def test_s10_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
     """The limit of the last record is narrowed by what later records know."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk) as log:
         log.wait(log.write(entries(1, 3)))
         log.wait(log.write(commit_index=3))
@@ -227,7 +227,7 @@ def test_s10_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
 
 
 def test_s10_a_damaged_length_does_not_hide_the_records_behind_it(
-    running: tuple[FaultyDisk, bytes, list[int]],
+    running: tuple[SimDisk, bytes, list[int]],
 ) -> None:
     disk, data, starts = running
     length_at = starts[1] + 12
@@ -237,7 +237,7 @@ def test_s10_a_damaged_length_does_not_hide_the_records_behind_it(
             read_log(ROOT, image)
 
 
-def test_s10_a_header_alone_proves_damage_before_it(running: tuple[FaultyDisk, bytes, list[int]]) -> None:
+def test_s10_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, bytes, list[int]]) -> None:
     """Two damaged records at the end: the second was begun only after the first had been synced."""
     disk, data, starts = running
     broken = bytearray(data)
@@ -247,7 +247,7 @@ def test_s10_a_header_alone_proves_damage_before_it(running: tuple[FaultyDisk, b
         read_log(ROOT, damaged(disk, bytes(broken)))
 
 
-def test_s10_a_payload_cannot_pass_for_a_record(running: tuple[FaultyDisk, bytes, list[int]]) -> None:
+def test_s10_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[int]]) -> None:
     """An entry that carries the bytes of a whole log, this one's own included, is torn like any other."""
     disk, data, _starts = running
     again = damaged(disk, data)
@@ -263,7 +263,7 @@ def test_s10_a_payload_cannot_pass_for_a_record(running: tuple[FaultyDisk, bytes
 
 def test_s10_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
     """Not a torn tail: the segment behind it was begun after everything here had been synced."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):
             log.wait(log.write(entries(index, index, size=200)))
@@ -282,7 +282,7 @@ def test_s10_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
 
 def test_s10_a_segment_that_lost_whole_records_is_refused() -> None:
     """Cut exactly between two records, there is no damaged byte to see."""
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):
             log.wait(log.write(entries(index, index, size=200)))
@@ -297,7 +297,7 @@ def test_s10_a_segment_that_lost_whole_records_is_refused() -> None:
 
 @pytest.mark.parametrize("which", ["first", "middle", "last"])
 def test_s10_a_missing_segment_is_refused(which: str) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 12):
             log.wait(log.write(entries(index, index, size=200)))
@@ -309,7 +309,7 @@ def test_s10_a_missing_segment_is_refused(which: str) -> None:
 
 
 def test_a_segment_of_another_directory_is_refused() -> None:
-    disk, other = FaultyDisk(), FaultyDisk()
+    disk, other = SimDisk(), SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 2))
     with opened(other) as log:
@@ -323,7 +323,7 @@ def test_a_segment_of_another_directory_is_refused() -> None:
 
 
 def test_s55_a_record_of_a_newer_version_is_refused_and_left_alone(
-    running: tuple[FaultyDisk, bytes, list[int]], monkeypatch: pytest.MonkeyPatch
+    running: tuple[SimDisk, bytes, list[int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk, data, _starts = running
     seed = decode_segment_header(ROOT / FIRST, data, 1).seed

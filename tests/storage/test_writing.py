@@ -8,19 +8,19 @@ from typing import cast
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.storage import log_store
 from fencepost.storage.disk import Buffer, File, write_fully
 
-from .faulty_disk import FaultyDisk, FaultyFile
 from .world import ROOT, entries, opened, recover
 
 
 @pytest.mark.parametrize("most", [1, 2, 3, 7, 99, 1000])
 def test_s13_a_short_write_is_gone_on_with_wherever_it_ended(most: int) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     disk.make_directory(ROOT.parent)
     file = disk.open(ROOT, create=True)
-    disk.most_per_write = most
+    disk.write_bytes_max = most
     buffers: list[Buffer] = [b"", b"abc", b"", b"d", memoryview(b"xefghx")[1:5], b"i" * 90, b""]
     assert write_fully(file, 5, buffers) == 98
     assert disk.read(ROOT) == bytes(5) + b"abcdefgh" + b"i" * 90
@@ -44,7 +44,7 @@ def test_s13_what_is_left_of_a_short_write_is_not_copied() -> None:
 
 @pytest.mark.parametrize("count", [1, 2, 100, log_store.PIECES_MAX + 10])
 def test_a_batch_is_one_write_and_one_sync_however_many_writes_it_holds(count: int) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     steps: list[str] = []
     with opened(disk, segment_bytes=1 << 30, stepped=True) as log:
         for index in range(1, count + 1):
@@ -59,18 +59,18 @@ def test_a_batch_is_one_write_and_one_sync_however_many_writes_it_holds(count: i
 
 
 def test_a_large_payload_reaches_the_disk_in_the_piece_that_it_was_packed_into(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = FaultyDisk()
+    disk = SimDisk()
     sizes: list[list[int]] = []
-    genuine = FaultyFile.write_at
+    genuine = SimFile.write_at
 
-    def write_at(self: FaultyFile, offset: int, buffers: Sequence[Buffer]) -> int:
+    def write_at(self: SimFile, offset: int, buffers: Sequence[Buffer]) -> int:
         sizes.append([len(buffer) for buffer in buffers])
         return genuine(self, offset, buffers)
 
     with opened(disk, segment_bytes=1 << 30, stepped=True) as log:
         log.write(entries(1, 1, size=50_000))
         log.write(entries(2, 2, size=70_000))
-        monkeypatch.setattr(FaultyFile, "write_at", write_at)
+        monkeypatch.setattr(SimFile, "write_at", write_at)
         log.store.step()
     assert [size > 49_000 for size in sizes[0] if size > 1000] == [True, True]
     assert max(sizes[0]) < 71_000

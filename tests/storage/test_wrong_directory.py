@@ -6,34 +6,34 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageError
 from fencepost.storage.formatting import RECOVERING, RESTORING
 from fencepost.storage.identity import DataDirectory
 
 from .crashes import contents
-from .faulty_disk import FaultyDisk
 from .saved import FILE, restore, save, with_folder
 from .world import ROOT, entries, open_directory, opened
 
 
-def used() -> FaultyDisk:
-    disk = with_folder(FaultyDisk())
+def used() -> SimDisk:
+    disk = with_folder(SimDisk())
     with opened(disk) as log:
         log.wait(log.write(entries(1, 2), hard_state=HardState(1, "")))
     save(disk)
     return disk
 
 
-def as_another_node(disk: FaultyDisk) -> None:
+def as_another_node(disk: SimDisk) -> None:
     open_directory(disk, node_id="n2")
 
 
-def as_another_cluster(disk: FaultyDisk) -> None:
+def as_another_cluster(disk: SimDisk) -> None:
     open_directory(disk, cluster_id="c2")
 
 
-def twice(disk: FaultyDisk) -> None:
+def twice(disk: SimDisk) -> None:
     directory = open_directory(disk)
     try:
         open_directory(disk)
@@ -41,31 +41,31 @@ def twice(disk: FaultyDisk) -> None:
         directory.close()
 
 
-def without_its_identity(disk: FaultyDisk) -> None:
+def without_its_identity(disk: SimDisk) -> None:
     disk.unlink(ROOT / "identity")
     open_directory(disk)
 
 
-def over_foreign_files(disk: FaultyDisk) -> None:
+def over_foreign_files(disk: SimDisk) -> None:
     disk.open(FILE.parent / "thesis.tex", create=True).close()
     DataDirectory.open(FILE.parent, cluster_id="c1", node_id="n1", voters=("n1",), disk=disk)
 
 
-def restored_over_data(disk: FaultyDisk) -> None:
+def restored_over_data(disk: SimDisk) -> None:
     restore(disk)
 
 
-def in_the_middle_of_a_restore(disk: FaultyDisk) -> None:
+def in_the_middle_of_a_restore(disk: SimDisk) -> None:
     disk.rename(ROOT / "identity", ROOT / RESTORING)
     open_directory(disk)
 
 
-def in_the_middle_of_a_recovery(disk: FaultyDisk) -> None:
+def in_the_middle_of_a_recovery(disk: SimDisk) -> None:
     disk.open(ROOT / RECOVERING, create=True).close()
     open_directory(disk)
 
 
-def of_a_peer_that_came_back_as_another(disk: FaultyDisk) -> None:
+def of_a_peer_that_came_back_as_another(disk: SimDisk) -> None:
     directory = open_directory(disk)
     try:
         directory.remember_instance("n2", "aa")
@@ -88,7 +88,7 @@ def of_a_peer_that_came_back_as_another(disk: FaultyDisk) -> None:
         (of_a_peer_that_came_back_as_another, "DIRECTORY_MISMATCH", 2),
     ],
 )
-def test_the_code_says_what_is_wrong(act: Callable[[FaultyDisk], None], code: str, exit_code: int) -> None:
+def test_the_code_says_what_is_wrong(act: Callable[[SimDisk], None], code: str, exit_code: int) -> None:
     disk = used()
     with pytest.raises(StorageError) as caught:
         act(disk)
@@ -97,7 +97,7 @@ def test_the_code_says_what_is_wrong(act: Callable[[FaultyDisk], None], code: st
 
 
 @pytest.mark.parametrize("act", [as_another_node, as_another_cluster, restored_over_data])
-def test_what_is_refused_is_left_as_it_was(act: Callable[[FaultyDisk], None]) -> None:
+def test_what_is_refused_is_left_as_it_was(act: Callable[[SimDisk], None]) -> None:
     disk = used()
     before = contents(disk.node(ROOT))
     with pytest.raises(StorageError):

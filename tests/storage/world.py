@@ -13,6 +13,7 @@ from typing import Any, Protocol, cast
 
 import google_crc32c
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.errors import StorageError
@@ -21,8 +22,6 @@ from fencepost.storage.disk import Disk, RealDisk
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.recovery import Recovered
-
-from .faulty_disk import FaultyDisk
 
 ROOT = Path("/data/n1")
 FIRST = "log/0000000000000001.log"
@@ -238,9 +237,9 @@ class RealWorld:
 class FakeWorld:
     """A faulty disk. A crash is a power loss."""
 
-    def __init__(self, disk: FaultyDisk | None = None, *, stepped: bool = False) -> None:
+    def __init__(self, disk: SimDisk | None = None, *, stepped: bool = False) -> None:
         self.stepped = stepped
-        self.faulty = disk or FaultyDisk()
+        self.faulty = disk or SimDisk()
         self.disk: Disk = self.faulty
         self.root = ROOT
 

@@ -67,7 +67,7 @@ def write_fails(stage: Stage, parameters: Parameters) -> bool:
     name = stage.target(parameters)
     if name is None:
         return False
-    stage.world.hosts[name].disk.fail("write_at", int(parameters["nth"]), errno.EIO)
+    stage.world.hosts[name].disk.fail("write", int(parameters["nth"]), errno.EIO)
     return True
 
 
