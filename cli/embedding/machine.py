@@ -13,17 +13,17 @@ from itertools import chain
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 import msgspec
-import structlog
 
 from ...raft.core.entry import Entry
 from ...raft.core.errors import StorageCorrupt, StorageFormatUnknown
+from ...raft.logs import get_logger
 from ...raft.node.applier import PreparingMachine
 from ...raft.node.plainlog import PlainLog
 from .codec import Codec
 from .dedupe import Ids, Remembered
 from .envelope import Envelope, Status, Verdict, decode_envelope, encode_verdict
 
-_LOG = structlog.get_logger("fencepost.embedding")
+_LOG = get_logger("fencepost.embedding")
 
 C = TypeVar("C")
 R = TypeVar("R")

@@ -11,8 +11,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
-import structlog
-
 from ...raft.core.errors import (
     CommandInvalid,
     FencepostError,
@@ -25,6 +23,7 @@ from ...raft.core.errors import (
     all_errors,
 )
 from ...raft.core.events import Role
+from ...raft.logs import get_logger
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
@@ -35,7 +34,7 @@ from .connection import LocalConnection
 from .envelope import Status, decode_verdict
 from .values import Applied
 
-_LOG = structlog.get_logger("fencepost.embedding")
+_LOG = get_logger("fencepost.embedding")
 
 R = TypeVar("R")
 

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 import msgspec
-import structlog
 
 from ...core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
+from ...logs import get_logger
 from ...outbox.codec import canonical_json
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ..handlers import ClaimContext, EffectContext, Permanent, Retryable
@@ -44,7 +44,7 @@ CLAIM_TIMEOUT_S = 8.0
 HORIZON_NS = 23 * 3_600_000_000_000
 """Many APIs forget a key after a day."""
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
