@@ -6,25 +6,29 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from types import TracebackType
 from typing import Any
+from uuid import UUID
 
-from ..raft.core.errors import ConfigurationError, FencepostError
-from ..raft.outbox.codec import Command, check_command, encode
+from ..raft import values
+from ..raft.core.errors import CommandInvalid, ConfigurationError, FencepostError
+from ..raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ..raft.ports import Answer, Clock, Randomness, Wait
 from .address import Resolver, ThreadResolver
 from .backoff import SystemRandomness
 from .client_bulk import submit_window
 from .client_calls import call_any, call_each, call_leader, call_one
 from .client_engine import Engine
+from .client_loops import Engines
 from .client_reroutes import Reroutes
 from .client_search import SWEEP_S
 
 
 class Client:
-    """Submits commands and asks questions. One event loop, any number of tasks; one connection to
-    the leader is shared by all of them.
+    """Submits commands and asks questions. The tasks of one event loop share one connection to
+    the leader; another loop, thread or forked process gets its own.
 
-    ``endpoints`` are client addresses (``host:port``), one or more, of any nodes. ``cluster_id``
-    empty takes any cluster. Times are in seconds; every ``sweep_s`` the client looks for silence, and a
+    ``endpoints`` are client addresses (``host:port``), one or more, of any nodes; the other members
+    are learned from them. ``cluster_id`` empty takes any cluster. Times are in seconds.
+    Every ``sweep_s`` the client looks for silence, and a
     node that owes answers and says nothing four times running is given up. ``unreachable_after_s``
     ends submissions with :class:`NoEndpoint` when no endpoint at all could be reached for so long; without
     it they wait for their timeout, as a cluster that restarts wants. Use it as an async context manager::
@@ -52,15 +56,18 @@ class Client:
         if isinstance(endpoints, str) or not endpoints:
             raise ConfigurationError("no endpoint given", next_step="--endpoints host:port[,host:port...]")
         self._timeout_s = timeout_s
-        self._engine = Engine(
-            endpoints,
-            cluster_id=cluster_id,
-            connect_timeout_s=connect_timeout_s,
-            clock=clock,
-            randomness=randomness if randomness is not None else SystemRandomness(),
-            resolver=resolver if resolver is not None else ThreadResolver(),
-            sweep_s=sweep_s,
-            unreachable_after_s=unreachable_after_s,
+        addresses = list(endpoints)
+        self._engines = Engines(
+            lambda: Engine(
+                addresses,
+                cluster_id=cluster_id,
+                connect_timeout_s=connect_timeout_s,
+                clock=clock,
+                randomness=randomness if randomness is not None else SystemRandomness(),
+                resolver=resolver if resolver is not None else ThreadResolver(),
+                sweep_s=sweep_s,
+                unreachable_after_s=unreachable_after_s,
+            )
         )
 
     async def __aenter__(self) -> Client:
@@ -73,21 +80,22 @@ class Client:
 
     async def close(self) -> None:
         """End every request (OutcomeUnknown for those that were sent) and connection. Bounded."""
-        await self._engine.close()
+        await self._engines.close()
 
     @property
     def endpoints(self) -> list[str]:
         """The addresses that were given and those that were learned."""
-        return [endpoint.address for endpoint in self._engine.endpoints]
+        return [endpoint.address for endpoint in self._engines.latest.endpoints]
 
     @property
     def reroutes(self) -> Reroutes:
         """How often answers came from another node than before, and how long that took."""
-        return self._engine.reroutes
+        return self._engines.latest.reroutes
 
     async def submit(self, command: Command, *, wait: Wait = Wait.DONE, timeout_s: float | None = None) -> Answer:
         """Submit a command under its operation id and wait as long as ``wait`` says.
 
+        The id may be a ``UUID``, and the payload a dict, list or dataclass, which is sent as canonical JSON.
         The same id is used for every try on every node, so that it is executed once however often it
         is sent. An answer whose ``code`` is COMMAND_FAILED says that it was executed to a definite
         failure. Raises :class:`CommandInvalid` and :class:`OperationIdReused` (refused),
@@ -97,8 +105,10 @@ class Client:
         return await self._start(command, wait, timeout_s)
 
     def _start(self, command: Command, wait: Wait, timeout_s: float | None) -> asyncio.Future[Answer]:
+        if type(command.operation_id) is not str or type(command.payload) is not bytes:
+            command = _converted(command)
         check_command(command)
-        return self._engine.start(
+        return self._engines.current().start(
             wait=int(wait),
             data=encode(command),
             operation_id=command.operation_id,
@@ -126,8 +136,10 @@ class Client:
 
         It has no id by which a second try would be recognised, so it is tried again only after a
         definite "not executed"; else :class:`OutcomeUnknown` comes at once (scenario S32).
+        Raises :class:`CommandInvalid`, before anything is sent, for more than 1 MiB.
         """
-        return await self._engine.start(
+        data = checked_proposal(data)
+        return await self._engines.current().start(
             wait=int(Wait.DONE),
             data=data,
             operation_id="",
@@ -135,35 +147,39 @@ class Client:
             timeout_s=self._timeout_s if timeout_s is None else timeout_s,
         )
 
-    async def cancel(self, operation_id: str, *, note: str = "", timeout_s: float | None = None) -> dict[str, Any]:
+    async def cancel(
+        self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None
+    ) -> dict[str, Any]:
         """Have a command not executed. ``definite`` in the answer says whether that is certain; else an attempt is
         under way or may have been, and it is cancelled only where that one turns out not to have been applied.
 
         Raises :class:`NotFound`, :class:`WrongState` (it has ended, or is in doubt), :class:`NoLeader` or
         :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`.
         """
-        return await self._wish("cancel", {"id": operation_id, "note": note}, timeout_s)
+        return await self._wish("cancel", {"id": id_text(operation_id), "note": note}, timeout_s)
 
     async def redrive(
-        self, operation_id: str, *, note: str = "", not_applied: bool = False, timeout_s: float | None = None
+        self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: float | None = None
     ) -> dict[str, Any]:
         """Have a dead letter tried again, under its id and at a new place in its lane. ``not_applied`` is your word
         that no earlier attempt took effect. Where its resource says that it was applied, ``did`` is ``resolved`` and
         its state ``succeeded``. Raises what :meth:`cancel` does."""
-        parameters = {"id": operation_id, "note": note, "not_applied": not_applied}
+        parameters = {"id": id_text(operation_id), "note": note, "not_applied": not_applied}
         return await self._wish("redrive", parameters, timeout_s)
 
     async def resolve(
-        self, operation_id: str, outcome: str, *, note: str, result: str = "", timeout_s: float | None = None
+        self, operation_id: str | UUID, outcome: str, *, note: str, result: str = "", timeout_s: float | None = None
     ) -> dict[str, Any]:
         """Say what became of a command in doubt: ``outcome`` is ``done`` or ``failed``, ``note`` who looked and
         where, ``result`` JSON of what is done. A dead letter can be ``done`` too. Raises what :meth:`cancel` does."""
-        parameters = {"id": operation_id, "as": outcome, "note": note, "result": result}
+        parameters = {"id": id_text(operation_id), "as": outcome, "note": note, "result": result}
         return await self._wish("resolve", parameters, timeout_s)
 
-    async def discard(self, operation_id: str, *, note: str = "", timeout_s: float | None = None) -> dict[str, Any]:
+    async def discard(
+        self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None
+    ) -> dict[str, Any]:
         """Give a dead letter up for good. Raises what :meth:`cancel` does."""
-        return await self._wish("discard", {"id": operation_id, "note": note}, timeout_s)
+        return await self._wish("discard", {"id": id_text(operation_id), "note": note}, timeout_s)
 
     async def _wish(self, what: str, parameters: dict[str, Any], timeout_s: float | None) -> dict[str, Any]:
         limit_s = self._timeout_s if timeout_s is None else timeout_s
@@ -189,7 +205,7 @@ class Client:
         :class:`OutcomeUnknown`.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        engine = self._engine
+        engine = self._engines.current()
         if endpoint is not None:
             return await call_one(engine, endpoint, method, parameters, limit_s, idempotent)
         if leader:
@@ -197,8 +213,43 @@ class Client:
         return await call_any(engine, method, parameters, limit_s, idempotent)
 
     async def call_all(
-        self, method: str, parameters: dict[str, Any], *, timeout_s: float | None = None
+        self, method: str, parameters: dict[str, Any], *, timeout_s: float | None = None, discover: bool = False
     ) -> dict[str, Any | FencepostError]:
-        """Ask every endpoint that was given, side by side: its body or its error, by address."""
+        """Ask every endpoint that was given, side by side: its body or its error, by address.
+
+        ``discover`` adds every other member that they name and that answers.
+        """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        return await call_each(self._engine, method, parameters, limit_s)
+        return await call_each(self._engines.current(), method, parameters, limit_s, discover)
+
+
+def id_text(operation_id: object) -> str:
+    """An operation id as a string. Raises :class:`CommandInvalid` for anything but a string or a UUID."""
+    if isinstance(operation_id, UUID):
+        return str(operation_id)
+    if not isinstance(operation_id, str):
+        raise CommandInvalid(f"an operation id is a string or a UUID, not {type(operation_id).__name__}")
+    return str.__str__(operation_id)  # The plain value of a subclass, such as an enum member.
+
+
+def checked_proposal(data: object) -> bytes:
+    """Raises :class:`CommandInvalid` for data that would spoil the frame it shares with other requests."""
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")
+    if len(data) > PAYLOAD_BYTES_MAX:
+        raise CommandInvalid(
+            f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
+            next_step="store the bulk elsewhere and propose a reference to it",
+        )
+    return bytes(data)
+
+
+def _converted(command: Command) -> Command:
+    payload: object = command.payload
+    if isinstance(payload, str):
+        raise CommandInvalid("the payload is a string", next_step="pass JSON text as bytes, or pass a dict")
+    try:
+        data = bytes(payload) if isinstance(payload, bytes | bytearray | memoryview) else values.encode(payload)
+    except values.InvalidValue as error:
+        raise CommandInvalid(f"payload: {error}") from error
+    return command._replace(operation_id=id_text(command.operation_id), payload=data)

@@ -16,12 +16,11 @@ from ..raft.core.errors import (
     NoLeader,
     NotLeader,
     OutcomeUnknown,
-    TransportError,
 )
 from .client_engine import Engine
 from .client_link import ClientLink, Endpoint, LinkLost
-
-_LEADER_PAUSE_S = 0.1
+from .client_requests import closed_error, no_endpoint
+from .client_search import PROBE_PAUSE_S
 
 
 class _NotReached(Exception):
@@ -30,14 +29,14 @@ class _NotReached(Exception):
 
 def _check_open(engine: Engine) -> None:
     if engine.closed:
-        raise TransportError("the client was closed", next_step="open a new one")
+        raise closed_error()
 
 
 async def _link_of(engine: Engine, endpoint: Endpoint) -> ClientLink:
     _check_open(engine)
     if endpoint.link is not None:
         return endpoint.link
-    attempt = engine.connect(endpoint)
+    attempt = engine.search.connect(endpoint)
     # Shared with whoever else waits for the same endpoint: waiting must not cancel it.
     await asyncio.wait({attempt})
     link = endpoint.live_link()
@@ -102,10 +101,18 @@ async def call_one(
         ) from error
 
 
+def _unreachable(engine: Engine, method: str) -> FencepostError:
+    if engine.closed:
+        return closed_error()
+    for endpoint in engine.endpoints:
+        if (refusal := endpoint.refusal) is not None:
+            return type(refusal)(refusal.message, tried=engine.endpoints.tried(), next_step=refusal.next_step)
+    return no_endpoint(f"for {method}", engine.endpoints, consequence="")
+
+
 async def call_any(engine: Engine, method: str, parameters: dict[str, Any], timeout_s: float, idempotent: bool) -> Any:
     try:
         async with asyncio.timeout(timeout_s):
-            refusal: FencepostError | None = None
             for endpoint in engine.endpoints.rotation():
                 try:
                     return await _ask(engine, endpoint, method, parameters, idempotent)
@@ -114,16 +121,9 @@ async def call_any(engine: Engine, method: str, parameters: dict[str, Any], time
                 except FencepostError as error:
                     if error is not endpoint.refusal:
                         raise
-                    refusal = error
-            if refusal is not None:
-                raise type(refusal)(refusal.message, tried=engine.endpoints.tried(), next_step=refusal.next_step)
     except TimeoutError as error:
         raise _out_of_time(method, timeout_s, engine.endpoints.tried(), idempotent) from error
-    raise NoEndpoint(
-        f"no endpoint could be reached for {method}",
-        tried=engine.endpoints.tried(),
-        next_step="start a node, or check --endpoints",
-    )
+    raise _unreachable(engine, method)
 
 
 async def call_leader(
@@ -132,64 +132,53 @@ async def call_leader(
     sent = False
     try:
         async with asyncio.timeout(timeout_s):
-            while True:
-                reached = False
-                for endpoint in engine.endpoints.rotation():
-                    try:
-                        leader = await _leader_by(engine, endpoint)
-                        reached = True
-                        if leader is not None:
-                            sent = True
-                            return await _ask(engine, leader, method, parameters, idempotent)
-                    except (_NotReached, LinkLost, NotLeader):
-                        sent = False  # Or it was refused, which is as certain.
-                if not reached:
-                    break
-                await asyncio.sleep(_LEADER_PAUSE_S)
+            while (leader := await engine.search.leader()) is not None:
+                sent = True
+                try:
+                    return await _ask(engine, leader, method, parameters, idempotent)
+                except (_NotReached, LinkLost, NotLeader):
+                    sent = False  # Or it was refused, which is as certain.
+                await asyncio.sleep(PROBE_PAUSE_S)
     except TimeoutError as error:
         if sent and not idempotent:
             raise _out_of_time(method, timeout_s, engine.endpoints.tried(), idempotent) from error
         raise NoLeader(
-            f"no leader answered {method} within {timeout_s:g} s",
+            f"no leader answered {method} within {timeout_s:g} s{engine.endpoints.overload()}",
             tried=engine.endpoints.tried(),
             next_step="fencepost status",
         ) from error
-    raise NoEndpoint(
-        f"no endpoint could be reached for {method}",
-        tried=engine.endpoints.tried(),
-        next_step="start a node, or check --endpoints",
-    )
-
-
-async def _leader_by(engine: Engine, endpoint: Endpoint) -> Endpoint | None:
-    """The leader, if ``endpoint`` is it or names it. The one named judges for itself."""
-    status = await _ask(engine, endpoint, "status", {}, True)
-    if not isinstance(status, dict):
-        return None
-    if status.get("role") == "leader":
-        return endpoint
-    named = status.get("leader_client_address")
-    if not isinstance(named, str) or not named:
-        return None
-    leader = engine.endpoints.at(named)
-    if leader is None or leader is endpoint:
-        return None
-    try:
-        confirmed = await _ask(engine, leader, "status", {}, True)
-    except (_NotReached, LinkLost):
-        return None  # Whoever names it is up, and will name another one.
-    return leader if isinstance(confirmed, dict) and confirmed.get("role") == "leader" else None
+    raise _unreachable(engine, method)
 
 
 async def call_each(
-    engine: Engine, method: str, parameters: dict[str, Any], timeout_s: float
+    engine: Engine, method: str, parameters: dict[str, Any], timeout_s: float, discover: bool
 ) -> dict[str, Any | FencepostError]:
-    async def ask(address: str) -> Any | FencepostError:
-        try:
-            return await call_one(engine, address, method, parameters, timeout_s, True)
-        except FencepostError as error:
-            return error
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout_s
+    listed = [endpoint for endpoint in engine.endpoints if endpoint.listed]
 
-    listed = [endpoint.address for endpoint in engine.endpoints if endpoint.listed]
-    answers = await asyncio.gather(*(ask(address) for address in listed))
-    return dict(zip(listed, answers, strict=True))
+    async def ask(endpoints: list[Endpoint], name: str, within_s: float) -> dict[Endpoint, Any]:
+        async def one(endpoint: Endpoint) -> Any:
+            try:
+                return await call_one(engine, endpoint.address, name, parameters, within_s, True)
+            except FencepostError as error:
+                return error
+
+        return dict(zip(endpoints, await asyncio.gather(*map(one, endpoints)), strict=True))
+
+    async def ask_unlisted() -> dict[Endpoint, Any]:
+        if not discover:
+            return {}
+        # Half the time, so that a listed node that hangs leaves some for the others.
+        for endpoint, status in (await ask(listed, "status", timeout_s / 2)).items():
+            if isinstance(status, dict) and endpoint.link is not None:
+                engine.search.heard(endpoint.link, status)
+        return await ask([each for each in engine.endpoints if not each.listed], method, deadline - now())
+
+    answers, others = await asyncio.gather(ask(listed, method, timeout_s), ask_unlisted())
+    answered = {endpoint.node_id for endpoint, body in answers.items() if not isinstance(body, FencepostError)}
+    for endpoint, body in others.items():
+        if not isinstance(body, FencepostError) and endpoint.node_id not in answered:
+            answered.add(endpoint.node_id)
+            answers[endpoint] = body
+    return {endpoint.address: body for endpoint, body in answers.items()}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from ..raft.core.errors import FencepostError, HandshakeRefused
 from .client_link import Endpoint
@@ -12,7 +12,7 @@ ENDPOINTS_MAX = 64
 
 
 class Endpoints:
-    """Those that were given, in their order, then those that were learned from hints."""
+    """Those that were given, in their order, then those that were learned from the cluster."""
 
     def __init__(self, addresses: Sequence[str], make: Callable[[str, bool], Endpoint]) -> None:
         self._make = make
@@ -36,6 +36,35 @@ class Endpoints:
                 return None
             self._by_address[address] = endpoint
         return endpoint
+
+    def learn(self, address: str, cluster_id: str) -> Endpoint | None:
+        """An address that a node named. Seen from here it may belong to another cluster, which must be refused."""
+        endpoint = self.at(address)
+        if endpoint is not None and not endpoint.listed:
+            endpoint.cluster_id = cluster_id
+        return endpoint
+
+    def learn_members(self, members: Mapping[str, str], cluster_id: str, *, complete: bool) -> None:
+        """Add ``members`` (node id to address). If the list is ``complete``, forget former members that are gone."""
+        for endpoint in self:
+            in_use = endpoint.listed or endpoint.link or endpoint.connecting or endpoint is self.target
+            if complete and not in_use and endpoint.address not in members.values():
+                del self._by_address[endpoint.address]
+        connected = {endpoint.node_id for endpoint in self if endpoint.link is not None}
+        for node_id, address in members.items():
+            if node_id not in connected and (learned := self.learn(address, cluster_id)):
+                learned.node_id = node_id
+
+    def learn_from(self, other: Endpoints) -> None:
+        """Copy what another loop's engine knows. Only reads ``other``, which may be in use on its own thread."""
+        for known in other:
+            endpoint = self.learn(known.address, known.cluster_id)
+            if endpoint is not None and known is other.target:
+                self.target = endpoint
+
+    def overload(self) -> str:
+        """For an error message: why a node turned the connection away, in parentheses; or empty."""
+        return next((f" ({each.address}: {each.said})" for each in self if each.overloaded and not each.link), "")
 
     def rotation(self) -> list[Endpoint]:
         """Every endpoint once, beginning with the target."""

@@ -11,6 +11,8 @@ What may happen to a request (concepts: The four answers)::
     unknown, or the link    a submission is asked again with the same id, and from now on only a
     was lost after sending  definite answer or OutcomeUnknown can end it; a proposal has no id to
                             be recognised by, so it ends with OutcomeUnknown at once (scenario S32)
+    late, and another node  a submission is sent there too, with the same id; a proposal waits
+    leads
     deadline                OutcomeUnknown if it may have been executed, else what kept it
 """
 
@@ -21,15 +23,15 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from ..raft.core.errors import FencepostError, HandshakeRefused, TransportError
+from ..raft.core.errors import FencepostError, HandshakeRefused
 from ..raft.ports import Answer, AnswerStatus, Clock, ProposeRequest, Randomness, SubmitRequest
 from .address import Resolver
 from .alarm import NEVER, Alarm
 from .backoff import jittered_s
-from .client_link import ClientLink, Endpoint
-from .client_requests import Request, closing_of, expiry_of, failure_of, no_endpoint, refusal_of, too_late
+from .client_link import ClientLink
+from .client_requests import Request, closed_error, closing_of, expiry_of, failure_of, no_endpoint, refusal_of, too_late
 from .client_reroutes import Reroutes
-from .client_search import SWEEP_S, LeaderSearch
+from .client_search import LATE_SWEEPS, SWEEP_S, LeaderSearch
 from .codec import Welcome, encode_propose, encode_submit
 from .handshake import check_welcome_to_client
 
@@ -78,7 +80,7 @@ class Engine:
         self.reroutes = Reroutes()
         self._incarnation = 0
         """The highest in which the cluster was met."""
-        self._search = LeaderSearch(
+        self.search = LeaderSearch(
             addresses,
             self,
             cluster_id=cluster_id,
@@ -88,7 +90,13 @@ class Engine:
             resolver=resolver,
             wake=self._wake_alarm,
         )
-        self.endpoints = self._search.endpoints
+        self.endpoints = self.search.endpoints
+
+    def learn_from(self, other: Engine) -> None:
+        """Start with what the same client's engine on another loop knows about the cluster."""
+        self.endpoints.learn_from(other.endpoints)
+        self.reroutes = other.reroutes
+        self._incarnation = other._incarnation
 
     # -- in -----------------------------------------------------------------------------------------
 
@@ -97,7 +105,7 @@ class Engine:
     ) -> asyncio.Future[Answer]:
         """Send a request; the future ends with its answer or an error, within the timeout (seconds)."""
         if self.closed:
-            raise TransportError("the client was closed", next_step="open a new one")
+            raise closed_error()
         loop = self._loop
         if loop is None:
             loop = self._loop = asyncio.get_running_loop()
@@ -132,7 +140,7 @@ class Engine:
         self._flush_scheduled = False
         if self.closed or not self._waiting:
             return
-        link = self._search.link()
+        link = self.search.link()
         if link is None or link.full:
             return
         waiting, self._waiting = self._waiting, []
@@ -146,6 +154,7 @@ class Engine:
             if request.last_code and too_late(request, self._now()):
                 continue  # It stays in the table until it expires.
             request.link = link
+            request.sweeps = 0
             if request.proposal:
                 proposals.append(ProposeRequest(request.request_id, request.data))
             else:
@@ -164,11 +173,12 @@ class Engine:
 
     # -- links --------------------------------------------------------------------------------------
 
-    def connect(self, endpoint: Endpoint) -> asyncio.Task[ClientLink]:
-        """Connect, whatever the endpoint's back-off says; joins an attempt that is under way."""
-        if self._loop is None:
-            self._loop = asyncio.get_running_loop()
-        return self._search.connect(endpoint)
+    def leader_confirmed(self, link: ClientLink) -> None:
+        for request in self._table.values():
+            old = request.link
+            if old is not None and old is not link and request.sweeps >= LATE_SWEEPS and not request.proposal:
+                self._maybe_executed(request, f"{old.endpoint.address} took it and no longer leads")
+        self._waiting.sort(key=lambda request: request.request_id)
 
     def refused_by_all(self, refusal: HandshakeRefused) -> None:
         for request in list(self._table.values()):
@@ -190,7 +200,7 @@ class Engine:
                     left.abort(f"it is of incarnation {left.incarnation}, others are of {welcome.incarnation}")
 
     def link_lost(self, link: ClientLink) -> None:
-        if self.closed or not self._search.lost(link):
+        if self.closed or not self.search.lost(link):
             return
         for request in list(self._table.values()):
             if request.link is link:
@@ -228,8 +238,9 @@ class Engine:
             else:
                 self._not_done(link, request, answer)
         if first is not None:
-            self._search.executed_by(link.endpoint)
-            self.reroutes.answered(link.endpoint, first.deadline_ns - int(first.timeout_s * _S), self._now())
+            now = self._now()
+            self.search.executed_by(link.endpoint, now)
+            self.reroutes.answered(link.endpoint.address, first.deadline_ns - int(first.timeout_s * _S), now)
 
     def _not_done(self, link: ClientLink, request: Request, answer: Answer) -> None:
         if answer.status == _REFUSED:
@@ -249,7 +260,7 @@ class Engine:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
                 return
         elif answer.code == "NOT_LEADER":
-            self._search.not_the_leader(link.endpoint, answer)
+            self.search.not_the_leader(link, answer)
         if request.link is not link:
             return  # It has been sent elsewhere since; that answer counts.
         request.link = None
@@ -281,21 +292,27 @@ class Engine:
         self._sweep_alarm.set(min(at_ns, self._look_at_ns))
 
     def _sweep(self) -> None:
+        if self.closed:
+            return
         now = self._now()
         if now >= self._look_at_ns:
             self._look_at_ns = now + int(self._sweep_s * _S)
-            self._search.sweep_links(self._sweep_s)
-            self._search.probe(now)
+            self.search.sweep_links(self._sweep_s)
+            late = False
+            for request in self._table.values():
+                request.sweeps += 1
+                late = late or (request.link is not None and request.sweeps >= LATE_SWEEPS)
+            self.search.sweep_requests(late=late)
             self._give_up_if_unreachable(now)
         next_at = self._look_at_ns
         for request in list(self._table.values()):
             if request.future.done():
                 self._table.pop(request.request_id, None)
             elif request.deadline_ns <= now:
-                self._fail(request, expiry_of(request, self.endpoints.tried(), any_up=self.endpoints.any_up))
+                self._fail(request, expiry_of(request, self.endpoints))
             elif request.deadline_ns < next_at:
                 next_at = request.deadline_ns
-        if self._table or self._search.owed:
+        if self._table or self.search.owed:
             self._sweep_alarm.set(next_at)
 
     def _give_up_if_unreachable(self, now: int) -> None:
@@ -308,7 +325,7 @@ class Engine:
         elif now - self._unreached_since_ns >= self._unreachable_after_s * _S:
             for request in list(self._table.values()):
                 if not request.uncertain:
-                    self._fail(request, no_endpoint(f"for {self._unreachable_after_s:g} s", self.endpoints.tried()))
+                    self._fail(request, no_endpoint(f"for {self._unreachable_after_s:g} s", self.endpoints))
 
     # -- calls --------------------------------------------------------------------------------------
 
@@ -329,13 +346,24 @@ class Engine:
 
     async def close(self) -> None:
         """End every request and every connection. Bounded."""
+        if ending := self.abort():
+            await asyncio.wait(ending, timeout=1.0)
+
+    def abort(self) -> list[asyncio.Future[Any]]:
+        """Close without waiting. Returns what is still ending."""
         if self.closed:
-            return
+            return []
         self.closed = True
         self._wake_alarm.close()
         self._sweep_alarm.close()
         tried = self.endpoints.tried()
         for request in list(self._table.values()):
             self._fail(request, closing_of(request, tried))
+        return [ending for endpoint in self.endpoints for ending in endpoint.abort()]
+
+    def disown(self) -> None:
+        """In a forked child: requests and connections stay the parent's, even if the child runs the same loop."""
+        self.closed = True
         for endpoint in self.endpoints:
-            await endpoint.stop()
+            if endpoint.link is not None:
+                endpoint.link.disown()

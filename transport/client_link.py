@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Protocol
 
-from ..raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
+from ..raft.core.errors import Busy, CommandInvalid, FencepostError, FrameInvalid, HandshakeRefused, TransportError
 from ..raft.ports import Answer, Randomness
 from .address import Resolver, describe_failure, parse_address
 from .backoff import Backoff
 from .codec import FrameType, Welcome, encode_call, encode_hello, error_of
 from .connection import FramedConnection
+from .framing import BODY_BYTES_MAX
 from .handshake import hello_of_client
 
 _ANSWER = int(FrameType.ANSWER)
@@ -50,17 +54,19 @@ class ClientLink(FramedConnection):
         super().__init__()
         self.endpoint = endpoint
         self._owner = owner
-        self._cluster_id = cluster_id
+        self.cluster_id = cluster_id
         self.ready: asyncio.Future[Welcome] = self._loop.create_future()
         self.outstanding = 0
         """Requests and calls sent here and not answered: silence matters only while there are some."""
         self.calls: dict[int, asyncio.Future[Any]] = {}
         self.incarnation = 0
         """Of the cluster that the node belongs to."""
+        self.leader_term = 0
+        """The term in which the node last said that it leads; 0 if it said that it does not."""
 
     def opened(self) -> None:
         self.limit_writes(UNSENT_BYTES_MAX)
-        self.write(encode_hello(hello_of_client(self._cluster_id)))
+        self.write(encode_hello(hello_of_client(self.cluster_id)))
 
     def received(self, frame_type: int, body: Any) -> None:
         if frame_type == _ANSWER and self.ready.done():
@@ -73,6 +79,7 @@ class ClientLink(FramedConnection):
             except HandshakeRefused as error:
                 self._fail(error)
                 return
+            self.cluster_id = body.cluster_id
             self.shaken_hands()
             self.ready.set_result(body)
         elif frame_type == _REFUSE and not self.ready.done():
@@ -92,11 +99,27 @@ class ClientLink(FramedConnection):
 
     def call(self, request_id: int, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         """Ask the node. The future ends with the body of the reply, its error, or :class:`LinkLost`."""
+        frame = encode_call(request_id, method, parameters)
+        if len(frame) > BODY_BYTES_MAX:
+            raise CommandInvalid(f"a {method} call of {len(frame)} bytes; the limit is {BODY_BYTES_MAX} bytes")
         future: asyncio.Future[Any] = self._loop.create_future()
         self.calls[request_id] = future
         self.outstanding += 1
-        self.write(encode_call(request_id, method, parameters))
+        self.write(frame)
         return future
+
+    def disown(self) -> None:
+        """In a forked child: let go of the parent's connection without disturbing it.
+
+        Closing the transport would unregister the socket from the poller that both processes share, and keeping it
+        would let this process read the parent's answers. So the descriptor is pointed at an idle socket.
+        """
+        if self.closed or self._transport is None:
+            return
+        self.closed = True
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as idle:
+            idle.setblocking(False)
+            os.dup2(idle.fileno(), self._transport.get_extra_info("socket").fileno(), inheritable=False)
 
     def invalid(self, error: FrameInvalid) -> None:
         self._fail(error)
@@ -142,18 +165,20 @@ class Endpoint:
         self.said = "not tried"
         """One line for ``tried``: what this endpoint answered last."""
         self.refusal: HandshakeRefused | None = None
+        self.overloaded = False
+        """The node turned the last connection away for lack of room."""
+        self.failures = 0
         self.node_id = ""
         self.not_before_ns = 0
         """Not worth connecting to, nor believing a hint about, before this time."""
         self.attempt_since_ns = 0
-        self.probing = False
         self.probed_term: object = None
         """The term of the status that ``said`` comes from."""
         self.backoff = Backoff(randomness, first_s=0.05, most_s=1.0)
         self._attempt: asyncio.Task[ClientLink] | None = None
         self._resolver = resolver
         self._connect_timeout_s = connect_timeout_s
-        self._cluster_id = cluster_id
+        self.cluster_id = cluster_id
 
     @property
     def connecting(self) -> bool:
@@ -201,9 +226,7 @@ class Endpoint:
         async with asyncio.timeout(self._connect_timeout_s):
             for host, port in await self._resolver.resolve(self.host, self.port):
                 try:
-                    _, link = await loop.create_connection(
-                        lambda: ClientLink(self, owner, self._cluster_id), host, port
-                    )
+                    _, link = await loop.create_connection(lambda: ClientLink(self, owner, self.cluster_id), host, port)
                 except OSError as error:
                     failure = error
                     continue
@@ -219,6 +242,8 @@ class Endpoint:
 
     def failed(self, error: BaseException, not_before_ns: int) -> None:
         self.probed_term = None
+        self.failures += 1
+        self.overloaded = isinstance(error, Busy)
         self.refusal = error if isinstance(error, HandshakeRefused) else None
         if isinstance(error, FencepostError):
             self.said = f"refused: {error.message}" if self.refusal else error.message
@@ -226,13 +251,14 @@ class Endpoint:
             self.said = describe_failure(error)
         self.not_before_ns = not_before_ns
 
-    async def stop(self) -> None:
-        """End the attempt and the link. Bounded: nothing here waits for the other end."""
+    def abort(self) -> list[asyncio.Future[Any]]:
+        """End the attempt and the link. Returns what to wait for; none of it depends on the other end."""
+        ending: list[asyncio.Future[Any]] = []
         if self._attempt is not None:
-            attempt = self._attempt
-            attempt.cancel()
-            await asyncio.wait({attempt}, timeout=1.0)
+            self._attempt.cancel()
+            ending.append(self._attempt)
         if self.link is not None:
             link, self.link = self.link, None
             link.abort("the client was closed")
-            await asyncio.wait({link.over}, timeout=1.0)
+            ending.append(link.over)
+        return ending

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from collections.abc import Sequence
 from typing import Any
 
@@ -20,6 +19,8 @@ from ..raft.core.errors import (
     all_errors,
 )
 from ..raft.ports import Answer
+from ..raft.values import suggested
+from .client_endpoints import Endpoints
 from .client_link import ClientLink
 
 LAST_TRY_S = 0.25
@@ -38,6 +39,7 @@ class Request:
         "operation_id",
         "proposal",
         "request_id",
+        "sweeps",
         "timeout_s",
         "tries",
         "uncertain",
@@ -66,6 +68,8 @@ class Request:
         self.future = future
         self.link: ClientLink | None = None
         """Where it was sent and may yet be answered."""
+        self.sweeps = 0
+        """How many sweeps it has waited for that answer."""
         self.uncertain = False
         """It may have been executed; never taken back, for a later "not now" says nothing of the first try."""
         self.why = ""
@@ -80,9 +84,8 @@ def too_late(request: Request, now_ns: int) -> bool:
     return not request.uncertain and now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
 
 
-def _show(operation_id: str) -> str:
-    """The command to type next. Ids may hold whatever can be printed, and a shell reads it."""
-    return f"fencepost command show {shlex.quote(operation_id)}"
+def closed_error() -> TransportError:
+    return TransportError("the client was closed", next_step="open a new one")
 
 
 def failure_of(request: Request, tried: Sequence[str]) -> OutcomeUnknown:
@@ -102,7 +105,7 @@ def failure_of(request: Request, tried: Sequence[str]) -> OutcomeUnknown:
     return OutcomeUnknown(
         f"operation {request.operation_id} may have been executed: {why}",
         tried=tried,
-        next_step=_show(request.operation_id),
+        next_step=suggested("command show", request.operation_id),
     )
 
 
@@ -110,20 +113,21 @@ def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError
     """The error of a REFUSED answer, as the class of its code."""
     message = answer.detail or answer.code
     tried = [f"{address}  refused it: {message}"]
-    next_step = _show(request.operation_id) if answer.code == "OPERATION_ID_REUSED" else ""
+    next_step = suggested("command show", request.operation_id) if answer.code == "OPERATION_ID_REUSED" else ""
     kind = all_errors().get(answer.code)
     if kind is None:
         return FencepostError(f"{answer.code}: {message}", tried=tried, next_step=next_step, outcome=Outcome.REFUSED)
     return kind(message, tried=tried, next_step=next_step, outcome=Outcome.REFUSED)
 
 
-def expiry_of(request: Request, tried: Sequence[str], *, any_up: bool) -> FencepostError:
+def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
     """The error of a request whose deadline has passed: what is known of it, and what kept it."""
+    tried = endpoints.tried()
     if request.uncertain or request.link is not None:
         return failure_of(request, tried)
     within = f"within {request.timeout_s:g} s"
-    if not any_up:
-        return no_endpoint(within, tried)
+    if not endpoints.any_up:
+        return no_endpoint(within, endpoints)
     if request.last_code == "BUSY":
         return Busy(
             f"the cluster was too busy to take it {within}, so nothing was committed; safe to retry",
@@ -132,7 +136,9 @@ def expiry_of(request: Request, tried: Sequence[str], *, any_up: bool) -> Fencep
         )
     kind: type[ClientError] = LeadershipLost if request.last_code == "LEADERSHIP_LOST" else NoLeader
     return kind(
-        f"no leader {within}, so nothing was committed; safe to retry", tried=tried, next_step="fencepost status"
+        f"no leader {within}{endpoints.overload()}, so nothing was committed; safe to retry",
+        tried=tried,
+        next_step="fencepost status",
     )
 
 
@@ -144,11 +150,14 @@ def closing_of(request: Request, tried: Sequence[str]) -> FencepostError:
     return TransportError("the client was closed before it was sent", outcome=Outcome.RETRY, tried=tried)
 
 
-def no_endpoint(how_long: str, tried: Sequence[str]) -> NoEndpoint:
+def no_endpoint(
+    how_long: str, endpoints: Endpoints, consequence: str = ", so nothing was committed; safe to retry"
+) -> NoEndpoint:
+    overload = endpoints.overload()
     return NoEndpoint(
-        f"no endpoint could be reached {how_long}, so nothing was committed; safe to retry",
-        tried=tried,
-        next_step="start a node, or check --endpoints",
+        f"no endpoint could be reached {how_long}{overload}{consequence}",
+        tried=endpoints.tried(),
+        next_step="use fewer connections, or retry later" if overload else "start a node, or check --endpoints",
     )
 
 

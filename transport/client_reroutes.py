@@ -23,7 +23,7 @@ class Reroutes:
 
     def answered(self, by: object, asked_ns: int, now_ns: int) -> None:
         """``by`` has carried something out; ``asked_ns`` is when the first of it was asked for (monotonic)."""
-        if by is not self._served_by:
+        if by != self._served_by:
             if self._served_by is not None:
                 self.last_s = max(now_ns - max(self._answered_ns, asked_ns), 0) / 1e9
                 self.longest_s = max(self.longest_s, self.last_s)

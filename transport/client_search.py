@@ -1,7 +1,8 @@
 """The search for the endpoint that leads: links made, lost and silent, hints followed, questions asked.
 
 It holds no request. Whoever does (:class:`~.client_engine.Engine`) asks it for a link to send on, tells
-it what the nodes answered, and is told when it is worth asking again.
+it what the nodes answered, and is told when it is worth asking again. Calls wait in
+:meth:`LeaderSearch.leader` for the same probes.
 """
 
 from __future__ import annotations
@@ -26,6 +27,12 @@ SILENT_SWEEPS = 4
 be stopped with its sockets open, and only silence tells."""
 HEDGE_S = 0.3
 """When a connect takes longer, the next endpoint is tried beside it."""
+LATE_SWEEPS = 4
+"""After so many sweeps without an answer to a request, the client checks that its node still leads."""
+PROBE_PAUSE_S = 0.1
+"""Between rounds of probes while a call waits for a leader."""
+MEMBERS_REFRESH_S = 10
+"""How often a client that is submitting asks the leader who the members are."""
 
 _S = 1_000_000_000
 
@@ -41,6 +48,9 @@ class SearchOwner(LinkOwner, Protocol):
 
     def may_send(self) -> None:
         """An endpoint has come, gone or been found to lead: look again at what waits."""
+
+    def leader_confirmed(self, link: ClientLink) -> None:
+        """This node leads and hears a quorum: what is late elsewhere can be asked here."""
 
     def refused_by_all(self, refusal: HandshakeRefused) -> None:
         """Every endpoint says that this client does not belong there: waiting will not change it."""
@@ -74,6 +84,12 @@ class LeaderSearch:
         self._hold_until_ns = 0
         self._redirects = 0
         self._leaderless_sweeps = 0
+        self._trusted_sweeps = 0
+        """Sweeps until late answers are a reason to probe again."""
+        self._refresh_at_ns = 0
+        self._probing: dict[Endpoint, bool] = {}
+        """Probes in flight, and whether everyone else is asked if that endpoint is no confirmed leader."""
+        self._found: asyncio.Future[Endpoint] | None = None
 
     def _new_endpoint(self, address: str, listed: bool) -> Endpoint:
         return Endpoint(
@@ -140,8 +156,12 @@ class LeaderSearch:
             endpoint.said = "up"
             if self.endpoints.target.link is None:
                 self.endpoints.target = endpoint
+            if endpoint in self._probing:
+                self._probe(endpoint, widen=self._probing.pop(endpoint))
         else:
             self._gone(endpoint, error)
+            if self._probing.pop(endpoint, False):
+                self._probe_all()
             refusal = self.endpoints.common_refusal()
             if refusal is not None:
                 self._owner.refused_by_all(refusal)
@@ -185,22 +205,25 @@ class LeaderSearch:
 
     # -- what the nodes say -------------------------------------------------------------------------
 
-    def executed_by(self, endpoint: Endpoint) -> None:
+    def executed_by(self, endpoint: Endpoint, now: int) -> None:
         """It executed something: if it is the target, the search has found what it looked for."""
         if endpoint is self.endpoints.target:
             self._redirects = 0
             self._leaderless_sweeps = 0
+            if now >= self._refresh_at_ns:
+                self._refresh_at_ns = now + MEMBERS_REFRESH_S * _S
+                self._probe(endpoint)
 
-    def not_the_leader(self, endpoint: Endpoint, answer: Answer) -> None:
+    def not_the_leader(self, link: ClientLink, answer: Answer) -> None:
         """Follow the hint, unless it leads in circles or to an endpoint that has just failed."""
-        hint = answer.detail
+        endpoint, hint = link.endpoint, answer.detail
         if endpoint.probed_term != answer.term:  # What it said when asked for its status tells more.
             term = f" in term {answer.term}" if answer.term else ""
             endpoint.said = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
         if endpoint is not self.endpoints.target or self._hold_until_ns:
             return
         now = self._now()
-        leader = self.endpoints.at(hint) if hint else None
+        leader = self.endpoints.learn(hint, link.cluster_id) if hint else None
         if leader is not None and leader is not endpoint and leader.not_before_ns <= now:
             self.endpoints.target = leader
             self._redirects += 1
@@ -213,35 +236,77 @@ class LeaderSearch:
 
     # -- asking -------------------------------------------------------------------------------------
 
-    def probe(self, now: int) -> None:
-        """While requests wait for a leader, ask everybody how they stand: it finds a leader that
-        nobody names yet, and gives the error its lines if there is none."""
-        if not self._owner.waiting and not self._hold_until_ns:
-            self._leaderless_sweeps = 0
-            return
-        self._leaderless_sweeps += 1
-        if self._leaderless_sweeps < 2:
-            return
-        for endpoint in self.endpoints:
-            if endpoint.link is None:
-                if not endpoint.connecting and endpoint.not_before_ns <= now:
-                    endpoint.connect(self._owner, now, self._connected)
-            elif not endpoint.probing:
-                endpoint.probing = True
-                future = self._owner.call_on(endpoint.link, "status", {})
-                future.add_done_callback(partial(self._probed, endpoint))
+    async def leader(self) -> Endpoint | None:
+        """Wait until a node says that it leads. None if no endpoint can be reached, or the client was closed."""
+        if self._found is None:
+            self._found = asyncio.get_running_loop().create_future()
+        found = self._found
+        failures = {endpoint: endpoint.failures for endpoint in self.endpoints}
+        self._probe(self.endpoints.target, widen=True)
+        while not self._owner.closed:
+            await asyncio.wait({found}, timeout=PROBE_PAUSE_S)
+            if found.done():
+                return found.result()
+            if all(each.link is None and each.failures > failures.get(each, 0) for each in self.endpoints):
+                break
+            self._probe_all()
+        return None
 
-    def _probed(self, endpoint: Endpoint, future: asyncio.Future[Any]) -> None:
-        endpoint.probing = False
-        if future.cancelled() or future.exception() is not None or self._owner.closed:
+    def sweep_requests(self, *, late: bool) -> None:
+        """Probe while requests have no leader to go to, or an answer is ``late``: a leader that is cut off from its
+        peers still answers pings. A slow effect is the usual cause, so the leader is asked alone first."""
+        leaderless = self._owner.waiting or self._hold_until_ns
+        self._leaderless_sweeps = self._leaderless_sweeps + 1 if leaderless else 0
+        self._trusted_sweeps -= 1
+        if self._leaderless_sweeps >= 2:
+            self._probe_all()
+        elif late and self._trusted_sweeps <= 0:
+            self._probe(self.endpoints.target, widen=True)
+
+    def _probe_all(self) -> None:
+        now = self._now()
+        for endpoint in self.endpoints:
+            if endpoint.link is not None or endpoint.not_before_ns <= now:
+                self._probe(endpoint)
+
+    def _probe(self, endpoint: Endpoint, *, widen: bool = False) -> None:
+        if endpoint in self._probing or self._owner.closed:
             return
-        status = future.result()
-        if not isinstance(status, dict):
-            return
-        leader = status.get("leader")
-        endpoint.probed_term = status.get("term")
-        leadership = f"leader {leader}" if leader else last_leader_of(status)
-        endpoint.said = f"up, {status.get('role')} in term {status.get('term')}, {leadership}"
-        if status.get("role") == "leader" and self._owner.waiting:
+        self._probing[endpoint] = widen
+        if endpoint.link is None:
+            self.connect(endpoint)
+        else:
+            self._owner.call_on(endpoint.link, "status", {}).add_done_callback(partial(self._probed, endpoint.link))
+
+    def _probed(self, link: ClientLink, future: asyncio.Future[Any]) -> None:
+        widen = self._probing.pop(link.endpoint, False)
+        status = None if future.exception() else future.result()
+        leads = not link.closed and isinstance(status, dict) and self.heard(link, status)
+        if widen and not leads:
+            self._probe_all()
+
+    def heard(self, link: ClientLink, status: dict[str, Any]) -> bool:
+        """Learn members and leader from a node's status. Returns whether it is the leader and hears a quorum."""
+        endpoint = link.endpoint
+        role, term, leader = status.get("role"), status.get("term", 0), status.get("leader")
+        endpoint.probed_term = term
+        endpoint.said = f"up, {role} in term {term}, " + (f"leader {leader}" if leader else last_leader_of(status))
+        link.leader_term = term if role == "leader" else 0
+        leads = role == "leader" and all(each.link.leader_term <= term for each in self.endpoints if each.link)
+        confirmed = leads and bool(status.get("confirmed", True))
+
+        members = {node: peer.get("client_address") or "" for node, peer in (status.get("peers") or {}).items()}
+        if address := status.get("leader_client_address"):
+            members[leader or ""] = address
+        self.endpoints.learn_members(members, link.cluster_id, complete=confirmed)
+
+        if confirmed:
+            self._trusted_sweeps = LATE_SWEEPS
+            self._owner.leader_confirmed(link)
+        if leads:
             self.endpoints.target = endpoint
             self._owner.may_send()
+            if self._found is not None:
+                self._found.set_result(endpoint)
+                self._found = None
+        return confirmed

@@ -429,7 +429,7 @@ async def test_nothing_is_left_in_the_table() -> None:
         await node.changes.until(lambda: node.frames)
         cancelled.cancel()
         await asyncio.gather(*(client.submit(command(f"op-{n}")) for n in range(50)))
-        engine = client._engine
+        engine = client._engines.current()
         assert set(engine._table) <= {1}
         assert not engine._waiting
         assert not engine._delayed

@@ -260,7 +260,7 @@ async def test_leaving_early_gives_up_the_rest() -> None:
             assert found.operation_id == "op-0"
             break
         await stream.aclose()  # type: ignore[attr-defined]
-        assert not [request for request in client._engine._table.values() if not request.future.done()]
+        assert not [request for request in client._engines.current()._table.values() if not request.future.done()]
 
 
 async def test_no_commands_are_no_answers() -> None:
