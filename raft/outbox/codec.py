@@ -41,7 +41,7 @@ PAYLOAD_BYTES_MAX = 1 << 20
 
 
 class Command(NamedTuple):
-    """What a client submits (concepts: Operation ids). ``lane`` empty: no order promised."""
+    """What a client submits (docs/guarantees.md). ``lane`` empty: no order promised."""
 
     operation_id: str
     resource: str

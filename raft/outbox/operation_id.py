@@ -1,4 +1,4 @@
-"""What can be read off an operation id (concepts: Operation ids)."""
+"""What can be read off an operation id (docs/guarantees.md)."""
 
 from __future__ import annotations
 

@@ -115,9 +115,9 @@ def test_malformed_lines_are_refused_and_the_others_go_on(cluster: FakeCluster, 
     assert [(problem["line"], problem["message"].split(";")[0]) for problem in body["problems"]] == [
         (2, "the payload is not JSON: Expecting property name enclosed in double quotes at column 2"),
         (3, "the line has no 'id', where --id-field looks for the id"),
-        (4, "the id at id is bool, not a text"),
+        (4, "the id at id is true, not a string or an integer"),
         (7, "the line has no 'id', where --id-field looks for the id"),
-        (8, "the id at id is list, not a text"),
+        (8, 'the id at id is ["x"], not a string or an integer'),
     ]
     result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", cluster.endpoints)
     assert "warning: line 3: refused: COMMAND_INVALID: the line has no 'id', where --id-field looks " in result.stderr
@@ -127,7 +127,7 @@ def test_not_utf8_and_a_byte_order_mark(cluster: FakeCluster, tmp_path: Path) ->
     (tmp_path / "rows").write_bytes(b'\xef\xbb\xbf{"id": "a"}\n{"id": "\xff"}\n')
     code, body = bulk(cluster, f"@{tmp_path}/rows")
     assert (code, counts(body), list(cluster.commands)) == (2, {"done": 1, "refused": 1}, ["a"])
-    assert body["problems"][0]["message"] == "not UTF-8: byte 8"
+    assert body["problems"][0]["message"] == "not UTF-8 at character 9; save the file as UTF-8"
 
 
 def test_fields_by_dotted_path(cluster: FakeCluster, tmp_path: Path) -> None:

@@ -80,10 +80,10 @@ def test_the_command_to_type_next_can_be_typed_as_it_stands(cluster: FakeCluster
     ("payload", "says"),
     [
         ("{", "the payload is not JSON: Expecting property name enclosed in double quotes at column 2"),
-        ('{"a": NaN}', "the payload is not JSON: NaN is not a JSON number"),
-        ('{"a": 1, "a": 2}', "the payload is not JSON: key 'a' stands twice in one object"),
-        ('"\\ud800"', "the payload has a lone surrogate, no valid text"),
-        ("[" * 100_000, "the payload is nested too deeply"),
+        ('{"a": NaN}', "invalid payload: NaN is not a JSON number at $.a"),
+        ('{"a": 1, "a": 2}', "invalid payload: key 'a' appears twice in one object"),
+        ('"\\ud800"', "invalid payload: '\\ud800' has a lone surrogate, which is not valid text"),
+        ("[" * 100_000, "invalid payload: the value is nested too deeply (the limit is 512 levels)"),
     ],
 )
 def test_malformed_json_is_refused_before_anything_is_sent(payload: str, says: str) -> None:

@@ -46,16 +46,8 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 
 # Directions inside the package. A module may always import from its own room.
 ROOMS = (
-    *(
-        "raft.core",
-        "raft.outbox",
-        "raft.node",
-        "raft.effects",
-        "raft.ports",
-        "raft.measures",
-        "raft.values",
-        "raft.fsync",
-    ),
+    *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
+    *("raft.values", "raft.fsync", "raft.logs"),
     *("storage", "transport", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
@@ -64,6 +56,7 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.measures": frozenset(),
     "raft.values": frozenset(),
     "raft.fsync": frozenset(),
+    "raft.logs": frozenset(),
     "raft.outbox": frozenset({"raft.core"}),
     "raft.node": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
     "raft.effects": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
@@ -125,7 +118,7 @@ def _complaint_inside(found: Import, room: str) -> str | None:
         return f"{found.imported} is the front door or no room of the house"
     if target == room or (target == "raft.values" and room != "raft.core"):
         return None
-    if target == "raft.fsync" and room not in ("raft.core", "raft.outbox", "raft.values"):
+    if target in ("raft.fsync", "raft.logs") and room not in ("raft.core", "raft.outbox", "raft.values"):
         return None
     reached = COMMANDS_OF_THE_PROOF.get(found.importer)
     if reached is not None and found.imported.startswith(f"{reached}."):
