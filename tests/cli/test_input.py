@@ -1,0 +1,143 @@
+"""Files, pipes and names as submitters have them."""
+
+import gzip
+import json
+import subprocess
+import tracemalloc
+
+import pytest
+
+from fencepost.cli.bulk.formats import records
+from fencepost.cli.bulk.rows import find
+from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin_has_input
+from fencepost.raft.core.errors import CommandInvalid
+
+from .running import PROGRAM, environment, run, run_json
+
+ROWS = [{"id": "01", "note": 'Zoë, "]"\r\n'}, {"id": "02", "note": "x" * 70_000}]
+LINES = [json.dumps(row, ensure_ascii=False) for row in ROWS]
+CSV = 'id{0}note\r\n01{0}"Zoë, ""]""\r\n"\r\n\r\n02{0}' + ROWS[1]["note"]
+FORMATS = {
+    "lines": "\n".join(LINES),
+    "cr": "\r".join(LINES),
+    "array": json.dumps(ROWS),
+    "indented array": json.dumps(ROWS, indent=2),
+    "pages": "".join(f"[{line}]" for line in LINES),
+    "indented objects": "\n".join(json.dumps(row, indent=2) for row in ROWS),
+    "csv": CSV.format(","),
+    "excel": "sep=;\n" + CSV.format(";"),
+    "tsv": CSV.format("\t"),
+}
+
+
+def read(tmp_path, data, id_field="id"):
+    (tmp_path / "input").write_bytes(data)
+    with (tmp_path / "input").open("rb") as stream:
+        return [json.loads(each) if isinstance(each, str) else each.message for _, each in records(stream, id_field)]
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_every_format_in_every_encoding(tmp_path, name):
+    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"):
+        data = FORMATS[name].encode(encoding)
+        assert read(tmp_path, data) == read(tmp_path, gzip.compress(data)) == ROWS
+        assert read_payload(f"@{tmp_path}/input") == FORMATS[name]
+
+
+def test_lines_that_are_arrays_stay_lines(tmp_path):
+    assert read(tmp_path, b'[{"id": 1}]\n[{"id": 2}]', "0.id") == [[{"id": 1}], [{"id": 2}]]
+
+
+@pytest.mark.parametrize(
+    ("data", "good", "message"),
+    [
+        (b"key,note\n1,a\n2,b\n", 0, "CSV with a column 'id'"),
+        (b"id,a,a\n1,2,3\n", 0, '"a" twice'),
+        (b"id,a\n1,2\n2,3,50\n", 1, "3 fields and the header 2"),
+        (b'id,a\n1,"open\n2,3\n', 0, "invalid CSV"),
+        (b"PK\x03\x04\n\n1\n2", 0, "ZIP"),
+        (b'[{"id": 1},', 1, "truncated"),
+        (b'[{"id": 1}, {id: 2}, {"id": 3}]', 1, "the rest was not read"),
+        (gzip.compress(b'{"id": 1}\n', mtime=0)[:-4], 1, "cannot be read to its end"),
+    ],
+)
+def test_a_problem_with_the_file_is_reported_once(tmp_path, data, good, message):
+    *rows, problem = read(tmp_path, data)
+    assert list(map(type, rows)) == [dict] * good
+    assert message in problem
+
+
+def test_a_huge_line_is_refused_in_bounded_memory(tmp_path):
+    block = gzip.compress(b"x" * RECORD_CHARACTERS_MAX, 1)
+    tracemalloc.start()
+    try:
+        problem, following = read(tmp_path, block * 10 + gzip.compress(b'\n{"id": 1}'))
+        with pytest.raises(CommandInvalid, match="longer than the limit"):
+            read_payload(f"@{tmp_path}/input")
+        assert tracemalloc.get_traced_memory()[1] < 7 * RECORD_CHARACTERS_MAX
+    finally:
+        tracemalloc.stop()
+    assert "longer than the limit" in problem
+    assert following == {"id": 1}
+
+
+@pytest.mark.parametrize(("name", "hint"), [("lines", "JSON lines: add --bulk"), ("csv", "CSV: add --bulk")])
+def test_a_bulk_file_as_one_payload_is_named(cluster, name, hint):
+    assert hint in run("submit", "ledger", "credit", "-", "--endpoints", cluster.endpoints, input=FORMATS[name]).stderr
+
+
+def test_keys_with_dots():
+    assert find({"a": {}, "a.b": [{"c.d": 1}]}, "a.b.0.c.d") == 1
+    assert find({"a.b": 1, "a": {"b": 2}}, "a.b") == 2
+
+
+@pytest.mark.parametrize("name", ["佐藤\u3000花子", "می\u200cروم", "🧑\u200d🚀", "10\xa0kg"])
+def test_names_in_any_script_are_accepted_and_printed(cluster, name):
+    result = run("submit", "ledger", "credit", "--id", name, "--lane", name, "--endpoints", cluster.endpoints)
+    assert (result.exit_code, result.stdout.count(name)) == (0, 2)
+
+
+def test_a_piped_payload_is_left_unread_with_a_warning(cluster):
+    command = [
+        "sh",
+        "-c",
+        '"$@" && cat',
+        "sh",
+        *PROGRAM,
+        "submit",
+        "ledger",
+        "credit",
+        "--endpoints",
+        cluster.endpoints,
+    ]
+    done = subprocess.run(command, input=b'{"cents": 5}', env=environment(), capture_output=True, check=True)
+    assert b"standard input is ignored" in done.stderr
+    assert done.stdout.endswith(b'{"cents": 5}')
+
+
+def test_no_warning_without_input(monkeypatch):
+    with open("/dev/null") as empty:
+        monkeypatch.setattr("sys.stdin", empty)
+        assert not stdin_has_input()
+
+
+def test_a_full_resume_file_does_not_stop_the_run(cluster, tmp_path):
+    lines = "".join(f'{{"id": {number}}}\n' for number in range(50))
+    words = [
+        "submit",
+        "ledger",
+        "credit",
+        "--bulk",
+        "-",
+        "--resume-file",
+        f"{tmp_path}/r",
+        "--endpoints",
+        cluster.endpoints,
+    ]
+    command = ["sh", "-c", 'ulimit -f 1; exec "$@"', "sh", *PROGRAM, *words]
+    settings = environment(PYTHONDONTWRITEBYTECODE="1")
+    done = subprocess.run(command, input=lines, text=True, env=settings, capture_output=True, check=True)
+    assert (done.stderr.count("--resume-file"), len(cluster.commands)) == (1, 50)
+    code, again = run_json(*words, input=lines)
+    assert code == 0
+    assert 0 < again["resumed"] < 50
