@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, ParamSpec, TypeVar, cast
 
 from ..core.errors import CommandInvalid, FencepostError, NotLeader, OutcomeUnknown, all_errors
 from ..core.events import Refused
+from ..logs import get_logger
 from .loop import RaftLoop
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_LOG = get_logger("fencepost.node")
 
 Query = Callable[[dict[str, Any]], Any]
 """Answers one method of ``call``: parameters in, JSON-like body out. May raise FencepostError."""
@@ -20,6 +25,38 @@ SlowQuery = Callable[[dict[str, Any], Reply], None]
 
 TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0
+
+
+def request_failure(what: str, error: BaseException) -> FencepostError:
+    """The error for a request whose handling raised. If that was unexpected, the outcome is unknown."""
+    if isinstance(error, FencepostError):
+        return error
+    _LOG.error("query raised", method=what, exc_info=error)
+    return FencepostError(f"{what} raised {type(error).__name__}: {error}")
+
+
+def contained(reply: Reply, step: Callable[_P, None]) -> Callable[_P, None]:
+    """Wrap a later step of a call, so that an exception fails the call instead of ending the node.
+
+    Calls only read state and queue events for the core, so a step that stops halfway breaks no invariant.
+    """
+
+    def run(*arguments: _P.args, **named: _P.kwargs) -> None:
+        try:
+            step(*arguments, **named)
+        except Exception as error:
+            reply(None, request_failure("the call", error))
+
+    return run
+
+
+class _ContainedSink:
+    def __init__(self, reply: Reply, sink: object) -> None:
+        self._reply = reply
+        self._sink = sink
+
+    def __getattr__(self, name: str) -> Callable[..., None]:
+        return contained(self._reply, getattr(self._sink, name))
 
 
 class SlowCall:
@@ -39,7 +76,7 @@ class SlowCall:
         self._timers = timers
         self._reply = reply
         self._overdue = overdue
-        self._deadline = timers.call_later(timeout_s, loop.guarded(self._too_late))
+        self._deadline = timers.call_later(timeout_s, self.contained(self._too_late))
         self._pause: asyncio.TimerHandle | None = None
 
     def answer(self, body: Any) -> None:
@@ -48,10 +85,17 @@ class SlowCall:
     def fail(self, error: FencepostError) -> None:
         self._end(None, error)
 
+    def contained(self, step: Callable[_P, None]) -> Callable[_P, None]:
+        return contained(self._end, step)
+
+    def contained_sink(self, sink: _T) -> _T:
+        """``sink`` with every method :func:`contained`."""
+        return cast(_T, _ContainedSink(self._end, sink))
+
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Go on after a pause, unless it has ended by then. One at a time."""
         if not self.ended:
-            self._pause = self._timers.call_later(seconds, self.loop.guarded(callback))
+            self._pause = self._timers.call_later(seconds, self.contained(callback))
 
     def _too_late(self) -> None:
         self.fail(self._overdue())

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..core.errors import CommandInvalid, FencepostError, NotFound
-from ..logs import get_logger
+from ..core.errors import CommandInvalid, NotFound
 from ..ports import Connection
-from .calls import Query, SlowQuery
+from .calls import Query, SlowQuery, request_failure
 from .reads import Consistency, LocalReads, consistency_of
-
-_LOG = get_logger("fencepost.node")
 
 CONFIRMED = frozenset({"command.get", "command.list", "member.list"})
 """Methods that are linearizable unless a client asks for something else. The others tell what this node
@@ -27,16 +24,25 @@ class CallDesk:
         self._reads = reads
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
+        slow = self.slow_queries.get(method)
+        answered = begun = False
+
         def reply(body: Any, error: BaseException | None) -> None:
+            nonlocal answered
+            if answered:
+                return
+            answered = True
             if error is None:
                 connection.reply(request_id, body)
+            elif isinstance(error, TypeError | ValueError | OverflowError) and not begun:
+                connection.reply_error(request_id, CommandInvalid(f"parameters of {method}: {error}"))
             else:
-                connection.reply_error(request_id, _as_answer(method, error))
+                connection.reply_error(request_id, request_failure(method, error))
 
         try:
-            slow = self.slow_queries.get(method)
             if slow is not None:
                 slow(parameters, reply)
+                begun = True  # It may take effect from here on, so a later exception is no refusal.
             else:
                 self._ask(method, parameters, reply)
         except Exception as error:
@@ -57,13 +63,3 @@ class CallDesk:
             return body
 
         self._reads.read(answer, reply, consistency)
-
-
-def _as_answer(method: str, error: BaseException) -> FencepostError:
-    """A question changes nothing: a bug in one ends neither node nor connection."""
-    if isinstance(error, FencepostError):
-        return error
-    if isinstance(error, (TypeError, ValueError, OverflowError)):  # Parameters come from outside.
-        return CommandInvalid(f"parameters of {method}: {error}")
-    _LOG.error("query raised", method=method, exc_info=error)
-    return FencepostError(f"{method} raised {type(error).__name__}: {error}")

@@ -16,7 +16,7 @@ from ..outbox.codec import PAYLOAD_BYTES_MAX, decode_submission, digest
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
-from .calls import Query, SlowQuery
+from .calls import Query, SlowQuery, request_failure
 from .desk import CallDesk
 from .loop import RaftLoop
 from .observers import Onlooker
@@ -89,22 +89,25 @@ class ClientService(Onlooker):
         keys: list[_Key] = []
         data: list[bytes] = []
         known = self._machine.operations
+        entry_bytes_max = self._loop.raft.options.entry_bytes_max
         for request_id, wait, body in requests:
+            key = _Key(connection, request_id, wait)
+            operation = None
             try:
                 command = decode_submission(body)
-            except CommandInvalid as error:
-                self._refuse(connection, request_id, error)
-                continue
-            operation = known.get(command.operation_id)
-            if operation is not None:
-                # Only a shortcut: what is applied is committed, so this answer is right on any
-                # node, leader or not. The judgement itself is made at apply.
-                same = operation.digest == digest(command)
-                result = SubmitResult(operation, same, not same)
-                self._answer_submission(_Key(connection, request_id, wait), result)
-                continue
-            keys.append(_Key(connection, request_id, wait))
-            data.append(body)
+                operation = known.get(command.operation_id)
+                if operation is not None:
+                    # Only a shortcut: what is applied is committed, so this answer is right on any
+                    # node, leader or not. The judgement itself is made at apply.
+                    same = operation.digest == digest(command)
+                    self._answer_submission(key, SubmitResult(operation, same, not same))
+                elif len(body) > entry_bytes_max:  # The core would refuse the whole batch.
+                    self.refused([key], "TOO_LARGE", "")
+                else:
+                    keys.append(key)
+                    data.append(body)
+            except Exception as error:
+                self._failed(key, error, committed=operation is not None)
         if keys and self._draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys and sum(map(len, self._machine.pending.values())) >= PENDING_MAX:
@@ -116,13 +119,16 @@ class ClientService(Onlooker):
     def propose(self, connection: Connection, requests: list[ProposeRequest]) -> None:
         keys: list[_Key] = []
         data: list[bytes] = []
+        entry_bytes_max = self._loop.raft.options.entry_bytes_max
         for request_id, body in requests:
             if len(body) > PAYLOAD_BYTES_MAX:
                 error = CommandInvalid(f"entry of {len(body)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
                 self._refuse(connection, request_id, error)
-                continue
-            keys.append(_Key(connection, request_id, Wait.COMMITTED))
-            data.append(body)
+            elif len(body) > entry_bytes_max:
+                self.refused([_Key(connection, request_id, Wait.COMMITTED)], "TOO_LARGE", "")
+            else:
+                keys.append(_Key(connection, request_id, Wait.COMMITTED))
+                data.append(body)
         if keys and self._draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
@@ -222,6 +228,13 @@ class ClientService(Onlooker):
         status = int(AnswerStatus.REFUSED)
         self.queue(connection, Answer(request_id, status, 0, 0, False, "", b"", error.code, error.message))
         self._loop.wake()
+
+    def _failed(self, key: _Key, error: Exception, *, committed: bool) -> None:
+        failure = request_failure("submit", error)
+        if committed:
+            self.answer_all([key], AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", failure.message)
+        else:
+            self._refuse(key.connection, key.request_id, failure)
 
     def _answer_submission(self, key: _Key, result: SubmitResult | Expired) -> None:
         connection, request_id, wait = key
@@ -331,7 +344,10 @@ class _SubmissionSink:
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         for key, result in zip(keys, results, strict=True):
             if key.wait != Wait.ACCEPTED:  # Else answered when it was appended, and only once.
-                self._service._answer_submission(key, result)
+                try:
+                    self._service._answer_submission(key, result)
+                except Exception as error:
+                    self._service._failed(key, error, committed=True)
 
     def lost(self, keys: Sequence[_Key]) -> None:
         keys = [key for key in keys if key.wait != Wait.ACCEPTED]
