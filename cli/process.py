@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from ..raft.core.errors import FencepostError
+from ..transport.descriptors import provide_descriptors
 from .compose import ComposedNode
 from .config import NodeConfiguration
 from .parts import Parts, own_thread
@@ -22,6 +23,9 @@ async def run_node(configuration: NodeConfiguration) -> int:
     Settings of the whole process are made here and nowhere else: it is this node's alone.
     Raises ConfigurationError or StorageError when the node cannot even start.
     """
+    # A connection for each concurrent call, and a few files or connections for the resource itself.
+    for_resources = sum(8 + getattr(each, "concurrency", 0) for each in configuration.resources.values())
+    provide_descriptors(connections=configuration.limits.client_connections, for_resources=for_resources)
     loop = asyncio.get_running_loop()
     # Effects run on another loop of the same kind: most of what one exchange with a server costs is the loop's.
     parts = Parts(runtime=partial(own_thread, new_loop=type(loop)))

@@ -7,16 +7,23 @@ An instance is a data directory, and one process at a time runs on it: each open
 than the one before. Two processes that come with the same number run on copies of one directory; one that
 comes with a lower number runs on a copy that is older than what was met before. Neither may be believed,
 and the one that came second is refused.
+
+A higher number is either a restart or a copy of a running node's directory. The newcomer waits while a connection to
+the earlier process is open, so two processes never vote or acknowledge under one name here. If the earlier process
+still answers a ping, the newcomer is a copy. It lacks the original's later votes and entries, so it stays refused even
+after the original has stopped, and is told to end. Only the higher number is ever told that: peers that disagree
+cannot end both.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from ..raft.core.errors import DirectoryCopied, HandshakeRefused, StorageError
+from ..raft.core.errors import DirectoryCopied, HandshakeRefused, StorageError, TransportError
 from ..raft.logs import get_logger
 from .codec import Hello, Welcome
-from .handshake import LocalNode, check_peer_hello, check_welcome
+from .connection import FramedConnection
+from .handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome
 
 _log = get_logger("fencepost.transport")
 
@@ -42,6 +49,10 @@ class Acquaintances:
         self._processes: dict[tuple[str, str], tuple[int, str]] = {}
         """By node and instance: the highest boot that was met, and the process that had it."""
         self._told: set[tuple[str, str]] = set()
+        self._connections: dict[str, list[FramedConnection]] = {}
+        """By node: the connections on which its current process was admitted."""
+        self._copies: dict[str, set[str]] = {}
+        """By node: the processes that appeared while an earlier one was proved to be running."""
         self.peers: Collection[str] = ()
         """The ids in this node's list of peers."""
         self.retired: frozenset[str] = frozenset()
@@ -50,7 +61,7 @@ class Acquaintances:
     def welcomed(self, peer: str, welcome: Welcome) -> None:
         """Judge the peer that was dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
         check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
-        self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process)
+        self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
         self._remember(peer, welcome.instance_id)
 
     def greeted(self, hello: Hello) -> None:
@@ -58,14 +69,43 @@ class Acquaintances:
         check_peer_hello(
             self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
         )
-        self._check_process(hello.node_id, hello.instance_id, hello.boot, hello.process)
+        self._check_process(hello.node_id, hello.instance_id, hello.boot, hello.process, dialled=False)
         self._remember(hello.node_id, hello.instance_id)
 
-    def _check_process(self, peer: str, instance_id: str, boot: int, process: str) -> None:
+    def admitted(self, peer: str, connection: FramedConnection) -> None:
+        self._connections[peer] = [*self._open_connections(peer), connection]
+
+    def _open_connections(self, peer: str) -> list[FramedConnection]:
+        return [connection for connection in self._connections.get(peer, ()) if not connection.closed]
+
+    def _check_restart(self, peer: str, process: str, *, dialled: bool) -> None:
+        earlier = self._open_connections(peer)
+        for connection in earlier:
+            connection.probe(lambda: self._copies.setdefault(peer, set()).add(process))
+        if earlier:
+            raise TransportError(f"an earlier process of node {peer} is still connected")
+        if peer in self._copies and peer in self.peers and not dialled:
+            # A supervisor may restart the copy while the original is down.
+            raise TransportError(f"node {peer} has been copied; only the process at its configured address is admitted")
+
+    def _alarm(self, peer: str, process: str, error: DirectoryCopied) -> DirectoryCopied:
+        if (peer, process) not in self._told:
+            self._told.add((peer, process))
+            _log.error("directory_copied", peer=peer, reason=error.message, next_step=error.next_step)
+        return error
+
+    def _check_process(self, peer: str, instance_id: str, boot: int, process: str, *, dialled: bool) -> None:
         if not process:
             return  # One of a version that does not say it.
+        if process in self._copies.get(peer, ()):
+            running = AlreadyRunning(
+                f"node {peer} is already running; process {process} was started on a copy of its data directory",
+                next_step="delete the copy; to move a node, stop it before copying its directory",
+            )
+            raise self._alarm(peer, process, running)
         known = self._processes.get((peer, instance_id))
         if known is None or boot > known[0]:
+            self._check_restart(peer, process, dialled=dialled)
             self._processes[(peer, instance_id)] = (boot, process)
         elif (boot, process) != known:
             what = (
@@ -77,13 +117,9 @@ class Acquaintances:
                 f"node {peer} came with opening {boot} of instance {instance_id} (process {process}), and opening "
                 f"{known[0]} of it (process {known[1]}) was met before: {what}",
                 next_step=f"stop every process of {peer}, and keep the directory that was written to last; "
-                "docs/operations.md, DIRECTORY_COPIED",
+                "fencepost explain DIRECTORY_COPIED",
             )
-            if (peer, process) not in self._told:
-                # Once for each process, and louder than a refusal that will pass.
-                self._told.add((peer, process))
-                _log.error("directory_copied", peer=peer, reason=error.message, next_step=error.next_step)
-            raise error
+            raise self._alarm(peer, process, error)
 
     def _remember(self, peer: str, instance_id: str) -> None:
         if self._known_instances.get(peer) == instance_id:

@@ -37,6 +37,21 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def is_wildcard(address: str) -> bool:
+    """Whether ``host:port`` means every interface (0.0.0.0, ::): an address to listen on, never one to hand out."""
+    host = address.rpartition(":")[0].strip("[]")
+    return bool(host) and not host.strip("0.:")
+
+
+def dialable(address: str, *same_machine: str) -> str:
+    """``address``, with a wildcard host replaced by the first real host among the addresses ``same_machine``.
+    Empty if there is none."""
+    if not is_wildcard(address):
+        return address
+    host = next((other.rpartition(":")[0] for other in same_machine if ":" in other and not is_wildcard(other)), "")
+    return host and f"{host}:{address.rpartition(':')[2]}"
+
+
 class Resolver(Protocol):
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
         """Numeric addresses of ``host`` in the order to try. Raises :class:`OSError` when there are none."""

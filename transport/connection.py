@@ -8,14 +8,18 @@ writes, and the counting of silence.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, cast
 
 from ..raft.core.errors import FrameInvalid
+from .address import format_address
 from .codec import FrameType, decode_body, encode_ping, encode_pong
-from .framing import BODY_BYTES_MAX, FrameDecoder
+from .framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder
 
 _PING = int(FrameType.PING)
 _PONG = int(FrameType.PONG)
+_PROBES_FROM = 1 << 62
+"""Ping numbers above this belong to ``probe``."""
 
 GATHERED_BYTES_MAX = 1024 * 1024
 STUCK_FRAME_SWEEPS = 120
@@ -33,6 +37,8 @@ class FramedConnection(asyncio.Protocol):
         self._gathered: list[bytes] = []
         self._gathered_bytes = 0
         self._pong_owed: int | None = None
+        self._probe_number = _PROBES_FROM
+        self._probes: dict[int, Callable[[], None]] = {}
         self.full = False
         """More than the write limit waits to be taken by the operating system."""
         self.closed = False
@@ -83,12 +89,14 @@ class FramedConnection(asyncio.Protocol):
         decoder = self._decoder
         for frame_type, body in decoder.feed(data):
             try:
-                value = decode_body(frame_type, body)
+                value: Any = decode_body(frame_type, body) if frame_type < TRUNCATED else body
             except FrameInvalid as error:
                 self.invalid(error)
                 return
             if frame_type == _PING:
                 self._pong(value.number)
+            elif frame_type == _PONG and value.number in self._probes:
+                self._probes.pop(value.number)()
             elif frame_type == _PONG:
                 self.ponged(value.number)
             else:
@@ -153,7 +161,7 @@ class FramedConnection(asyncio.Protocol):
             return
         self._corked = True
         self._loop.call_soon(self._uncork)
-        self._transport.write(frame)
+        self._send(frame)
 
     def _uncork(self) -> None:
         self._corked = False
@@ -162,7 +170,12 @@ class FramedConnection(asyncio.Protocol):
             return
         self._gathered = []
         self._gathered_bytes = 0
-        self._transport.write(gathered[0] if len(gathered) == 1 else b"".join(gathered))
+        self._send(gathered[0] if len(gathered) == 1 else b"".join(gathered))
+
+    def _send(self, data: bytes) -> None:
+        # Between a reset and ``connection_lost``, asyncio ignores a write and uvloop raises.
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(data)
 
     @property
     def waiting_bytes(self) -> int:
@@ -231,13 +244,25 @@ class FramedConnection(asyncio.Protocol):
     def ping(self, number: int) -> None:
         self.write(encode_ping(number))
 
+    def probe(self, alive: Callable[[], None]) -> None:
+        """Call ``alive`` once the other end has proved that it was running after this call."""
+        self._probe_number += 1
+        self._probes[self._probe_number] = alive
+        self.ping(self._probe_number)
+
     def still_arriving(self) -> None:
         """Say that bytes are coming in although no frame is whole: a long frame on a slow link would
         otherwise look like silence to the end that sends it."""
         self.write(encode_pong(0))
 
     def remote_address(self) -> str:
+        return self._address("peername")
+
+    def local_address(self) -> str:
+        return self._address("sockname")
+
+    def _address(self, end: str) -> str:
         if self._transport is None:
             return "?"
-        name = self._transport.get_extra_info("peername")
-        return f"{name[0]}:{name[1]}" if isinstance(name, tuple) and len(name) >= 2 else str(name or "?")
+        name = self._transport.get_extra_info(end)
+        return format_address(name[0], name[1]) if isinstance(name, tuple) and len(name) >= 2 else str(name or "?")

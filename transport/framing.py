@@ -31,6 +31,9 @@ HANDSHAKE_BODY_BYTES_MAX = 16 * 1024
 BODY_BYTES_MAX = 64 * 1024 * 1024
 """The largest body between ends that know each other."""
 
+TRUNCATED = 0x100
+"""Added to the type of an oversized frame of which only the head was kept. Never on the wire."""
+
 HEADER_BYTES = 16
 _MAGIC = b"FP"
 _START = _MAGIC + bytes((FRAME_VERSION,))
@@ -55,6 +58,29 @@ def encode_frame(frame_type: int, body: bytes) -> bytes:
     return head + _CHECKSUM.pack(_crc_extend(_crc_of(head), body)) + body
 
 
+class _Oversized:
+    """A frame over the limit while it arrives: all of it is checksummed, only its head is kept."""
+
+    def __init__(self, header: bytes, head_bytes: int) -> None:
+        _, _, self._type, _, self.missing, self._expected = _HEADER.unpack(header)
+        self._checksum = _crc_of(header[:_CHECKED_BYTES])
+        self._head_bytes = head_bytes
+        self.head = bytearray()
+
+    def take(self, data: bytes) -> bytes:
+        """Returns the bytes that follow the frame."""
+        part = data[: self.missing]
+        self.missing -= len(part)
+        self._checksum = _crc_extend(self._checksum, part)
+        self.head += part[: self._head_bytes - len(self.head)]
+        return data[len(part) :]
+
+    def frame(self) -> Frame:
+        if self._checksum != self._expected:
+            raise FrameInvalid(f"oversized frame of type {self._type} with a wrong checksum")
+        return Frame(self._type + TRUNCATED, bytes(self.head))
+
+
 class FrameDecoder:
     """Cuts a byte stream into frames, however the stream was split.
 
@@ -63,10 +89,13 @@ class FrameDecoder:
     stream that lost its frame boundaries has no way back to them.
     """
 
-    __slots__ = ("_held", "_needed", "failure", "frames", "limit")
+    __slots__ = ("_held", "_needed", "_oversized", "failure", "frames", "head_bytes", "limit")
 
     def __init__(self, limit: int = HANDSHAKE_BODY_BYTES_MAX) -> None:
         self.limit = limit
+        self.head_bytes = 0
+        """If not 0, a frame over the limit is no failure: it is truncated to this size."""
+        self._oversized: _Oversized | None = None
         self.failure: FrameInvalid | None = None
         self.frames = 0
         """How many frames have been completed: tells a slow frame from a stuck one."""
@@ -76,7 +105,7 @@ class FrameDecoder:
     @property
     def held_bytes(self) -> int:
         """Bytes of an unfinished frame."""
-        return len(self._held)
+        return len(self._held) if self._oversized is None else HEADER_BYTES + len(self._oversized.head)
 
     def feed(self, data: bytes) -> list[Frame]:
         """The frames that ``data`` completes, in order. Look at ``failure`` after them.
@@ -97,9 +126,22 @@ class FrameDecoder:
         frames: list[Frame] = []
         used = 0
         try:
-            while (frame := self._cut(data, used)) is not None:
-                frames.append(frame)
-                used += HEADER_BYTES + len(frame.body)
+            while True:
+                if self._oversized is not None:
+                    data, used = self._oversized.take(data[used:]), 0
+                    if self._oversized.missing:
+                        break
+                    frames.append(self._oversized.frame())
+                    self._oversized = None
+                frame = self._cut(data, used)
+                if isinstance(frame, Frame):
+                    frames.append(frame)
+                    used += HEADER_BYTES + len(frame.body)
+                elif frame is None:
+                    break
+                else:
+                    self._oversized = frame
+                    used += HEADER_BYTES
         except FrameInvalid as error:
             self.failure = error
             self.frames += len(frames)
@@ -109,7 +151,7 @@ class FrameDecoder:
         self.frames += len(frames)
         return frames
 
-    def _cut(self, data: bytes, start: int) -> Frame | None:
+    def _cut(self, data: bytes, start: int) -> Frame | _Oversized | None:
         """The frame at ``start``, or None when more bytes are needed (``_needed`` from ``start`` on)."""
         available = len(data) - start
         if available < HEADER_BYTES:
@@ -123,6 +165,8 @@ class FrameDecoder:
         if group:
             raise FrameInvalid(f"frame of group {group}; this version knows only group 0")
         if length > self.limit:
+            if self.head_bytes:
+                return _Oversized(data[start : start + HEADER_BYTES], self.head_bytes)
             raise FrameInvalid(f"frame of {length} bytes; the limit here is {self.limit} bytes")
         end = start + HEADER_BYTES + length
         if len(data) < end:

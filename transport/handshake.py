@@ -27,10 +27,12 @@ from msgspec import structs
 from ..raft.core.errors import (
     BootstrapMismatch,
     ClusterMismatch,
+    DirectoryCopied,
     HandshakeRefused,
     IncarnationMismatch,
     InstanceChanged,
 )
+from .address import dialable
 from .codec import Hello, Welcome
 
 PEER_VERSION = 3
@@ -51,6 +53,13 @@ class NotAMember(HandshakeRefused):
     """The node was removed from the cluster. Its id is never used again."""
 
     code = "NOT_A_MEMBER"
+
+
+class AlreadyRunning(DirectoryCopied):
+    """This process runs on a copy of the data directory of a node that is still running. It ends."""
+
+    code = "ALREADY_RUNNING"
+    exit_code = 2
 
 
 class LocalNode(NamedTuple):
@@ -143,7 +152,7 @@ def check_peer_hello(
     if hello.role != PEER:
         raise HandshakeRefused(
             f"this is the peer port of node {local.node_id}, and a {hello.role} came",
-            next_step=f"clients connect to {local.client_address}",
+            next_step=f"clients connect to {dialable(local.client_address) or 'its client port'}",
         )
     _check_version(hello.version, PEER_VERSION)
     _check_cluster(local, hello.cluster_id, hello.incarnation, hello.node_id)

@@ -9,21 +9,25 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
 from typing import Any, NamedTuple, cast
 from urllib.parse import unquote
 
-from ..raft.core.errors import ConfigurationError
+from ..raft.core.errors import Busy
 from ..raft.logs import get_logger
-from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
-from .http_problem import HttpAnswer, problem
-from .server import accept_no_more
+from .acceptor import Acceptor
+from .address import Resolver
+from .http_problem import HttpAnswer, problem, problem_of
+from .ratelimit import RateLimitedLog
 
 HEAD_BYTES_MAX = 16 << 10
 """Request line and headers of one request."""
 HEADERS_MAX = 100
 CONNECTIONS_MAX = 256
+UNREAD_BYTES_MAX = 1 << 20
+"""A client that pipelines a request while more than this waits for it is disconnected."""
 REQUEST_TIMEOUT_S = 10.0
 """How long a request may take to arrive, from its first byte; and an answer to be read."""
 IDLE_TIMEOUT_S = 60.0
@@ -124,6 +128,26 @@ def _body_bytes(values: dict[str, str], most: int) -> int:
     return int(length)
 
 
+def _encode(answer: HttpAnswer, *, keeps: bool, body: bool) -> bytes:
+    headers = [*answer.headers]
+    if answer.status in (204, 304):
+        body = False  # RFC 9110, section 8.6: and no length either.
+    elif body or answer.body:
+        # Of what is left out of an answer to HEAD, only if it is known.
+        headers.append(("Content-Length", str(len(answer.body))))
+    if answer.body:
+        headers.append(("Content-Type", answer.content_type))
+    if not keeps:
+        headers.append(("Connection", "close"))
+    lines = [f"HTTP/1.1 {answer.status} {_PHRASES.get(answer.status, 'Status')}"]
+    lines += [f"{name}: {value}" for name, value in headers]
+    return "\r\n".join([*lines, "", ""]).encode("latin-1", "replace") + (answer.body if body else b"")
+
+
+def _refusal(error: Busy) -> bytes:
+    return _encode(problem_of(error, 503)._replace(headers=(("Retry-After", "1"),)), keeps=False, body=True)
+
+
 class _Connection(asyncio.Protocol):
     def __init__(self, server: HttpServer) -> None:
         self._server = server
@@ -205,14 +229,16 @@ class _Connection(asyncio.Protocol):
         return head
 
     async def _answer(self, head: _Head, request: HttpRequest) -> None:
+        body = request.method != "HEAD"
         try:
-            answer = await self._server.handler(request)
+            self._write(await self._server.handler(request), keeps=head.keeps, body=body)
         except Exception as error:  # A bug in one answer ends neither the node nor the connection.
             _LOG.error("http handler raised", method=request.method, path=request.path, exc_info=error)
-            answer = problem(500, "INTERNAL", f"{type(error).__name__} while answering")
+            self._write(
+                problem(500, "INTERNAL", f"{type(error).__name__} while answering"), keeps=head.keeps, body=body
+            )
         self._task = None
-        self._write(answer, keeps=head.keeps, body=request.method != "HEAD")
-        if self._transport is None or self._ending:
+        if self._transport is None or self._transport.is_closing() or self._ending:
             return
         self._transport.resume_reading()
         if self._buffer:
@@ -223,20 +249,10 @@ class _Connection(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        headers = [*answer.headers]
-        if answer.status in (204, 304):
-            body = False  # RFC 9110, section 8.6: and no length either.
-        elif body or answer.body:
-            # Of what is left out of an answer to HEAD, only if it is known.
-            headers.append(("Content-Length", str(len(answer.body))))
-        if answer.body:
-            headers.append(("Content-Type", answer.content_type))
-        if not keeps:
-            headers.append(("Connection", "close"))
-        lines = [f"HTTP/1.1 {answer.status} {_PHRASES.get(answer.status, 'Status')}"]
-        lines += [f"{name}: {value}" for name, value in headers]
-        head = "\r\n".join([*lines, "", ""]).encode("latin-1", "replace")
-        transport.write(head + (answer.body if body else b""))
+        if transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
+            transport.abort()
+            return
+        transport.write(_encode(answer, keeps=keeps, body=body))
         if keeps:
             # An answer that is not read does not stay in memory for long.
             self._arm(REQUEST_TIMEOUT_S if transport.get_write_buffer_size() else IDLE_TIMEOUT_S)
@@ -273,7 +289,7 @@ class _Connection(asyncio.Protocol):
             self._transport.abort()
 
 
-class HttpServer:
+class HttpServer(Acceptor):
     """Serves ``handler`` on ``listen`` (host:port). ``body_bytes_max`` bounds the body of a request."""
 
     def __init__(
@@ -287,48 +303,19 @@ class HttpServer:
     ) -> None:
         self.handler = handler
         self.body_bytes_max = body_bytes_max
-        self._listen = listen
-        self._host, self._port = parse_address(listen)
         self._connections_max = connections_max
-        self._resolver = resolver if resolver is not None else ThreadResolver()
-        self._server: asyncio.Server | None = None
         self._connections: dict[_Connection, None] = {}
-
-    @property
-    def address(self) -> str:
-        """``host:port`` as bound; the real port where 0 was asked for."""
-        if self._server is None or not self._server.sockets:
-            return self._listen
-        return format_address(self._host, int(self._server.sockets[0].getsockname()[1]))
+        log = RateLimitedLog(time.monotonic, log=_LOG)
+        super().__init__(listen, "http", lambda: _Connection(self), _refusal, log, resolver)
 
     @property
     def exposed(self) -> bool:
         """Whether it is bound to an address that is not of this machine alone."""
-        sockets = () if self._server is None else self._server.sockets
-        return any(not ip_address(each.getsockname()[0].partition("%")[0]).is_loopback for each in sockets)
-
-    async def start(self) -> None:
-        """Bind and accept. Raises :class:`ConfigurationError` when the address cannot be had."""
-        loop = asyncio.get_running_loop()
-        try:
-            addresses = await self._resolver.resolve(self._host, self._port)
-            self._server = await loop.create_server(
-                lambda: _Connection(self), [host for host, _ in addresses], self._port, backlog=128
-            )
-        except OSError as error:
-            raise ConfigurationError(
-                f"cannot listen on {self._listen} (HTTP): {describe_failure(error)}",
-                tried=[f"{self._listen}  {error}"],
-                next_step="stop the program that uses the address, or choose another one in the configuration",
-            ) from error
+        return any(not ip_address(each.getsockname()[0].partition("%")[0]).is_loopback for each in self.sockets)
 
     async def close(self) -> None:
         """Stop accepting and cut every connection. Bounded; may be called twice."""
-        server, self._server = self._server, None
-        if server is None:
-            return
-        await accept_no_more(server)
-        server.close()
+        await super().close()
         connections = list(self._connections)
         for connection in connections:
             connection.abort()
@@ -336,7 +323,6 @@ class HttpServer:
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 for connection in connections:
                     await connection.over
-                await server.wait_closed()
         except TimeoutError:
             _LOG.warning("close_deadline_passed", port="http")
 
@@ -344,7 +330,7 @@ class HttpServer:
         if len(self._connections) >= self._connections_max:
             # An idle one goes first: whoever keeps sockets open must not keep a probe out.
             victim = next((each for each in self._connections if each.idle), connection)
-            _LOG.warning("connection_limit_reached", port="http", limit=self._connections_max)
+            self._log.warning("connection_limit_reached", port="http", limit=self._connections_max)
             victim.abort()
             self.left(victim)
             if victim is connection:

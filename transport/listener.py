@@ -2,17 +2,19 @@
 
 The node gets a frame's requests as one list and gives back answers as lists; nothing here is done
 per request. A client that sends without reading is told BUSY at a bound of unanswered requests, and
-closed when its answers pile up: it can slow itself, not the node (scenario S35).
+closed when it stops reading its answers: it can slow itself, not the node (scenario S35).
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
+from collections.abc import Callable
 from typing import Any
 
-from ..raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused
+from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid, HandshakeRefused
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
-from .address import Resolver
+from .address import Resolver, dialable
 from .codec import (
     FrameType,
     Hello,
@@ -22,8 +24,9 @@ from .codec import (
     encode_reply_error,
     encode_welcome,
 )
-from .framing import BODY_BYTES_MAX
+from .framing import BODY_BYTES_MAX, TRUNCATED
 from .handshake import LocalNode, check_client_hello, welcome_to_client
+from .oversized import HEAD_BYTES, split_oversized
 from .ratelimit import RateLimitedLog
 from .server import AcceptedConnection, ConnectionTable, Port
 
@@ -31,7 +34,10 @@ CONNECTIONS_MAX = 1024
 UNANSWERED_MAX = 16_384
 """Requests of one connection that may wait for their answers; more are answered BUSY."""
 UNREAD_BYTES_MAX = 16 * 1024 * 1024
-"""Answers of one connection that may wait to be read; more close it."""
+"""Answers of one connection that may wait to be read; above it, no further requests are read."""
+STALLED_SWEEPS = 10
+"""A connection above that limit is closed when its client reads nothing for this many sweeps."""
+RESULT_BYTES_PER_FRAME = 4 * 1024 * 1024
 SWEEP_S = 0.5
 HANDSHAKE_SWEEPS = 6
 SILENT_SWEEPS = 600
@@ -51,6 +57,10 @@ class ClientConnection(AcceptedConnection):
         self._listener = listener
         self._handler = listener.handler
         self._unanswered = 0
+        self._unsent: deque[list[Answer]] = deque()
+        """Not encoded until the client has room. Bounded, because no requests are read meanwhile."""
+        self._stalled_sweeps = 0
+        self._unread_bytes = 0
 
     # -- from the client ----------------------------------------------------------------------------
 
@@ -71,8 +81,20 @@ class ClientConnection(AcceptedConnection):
                 self._handler.propose(self, body)
         elif frame_type == _CALL:
             self._handler.call(self, body.request_id, body.method, body.parameters)
+        elif frame_type >= TRUNCATED:
+            self._refuse_oversized(frame_type - TRUNCATED, body)
         else:
             raise FrameInvalid(f"a {FrameType(frame_type).name} frame from a client")
+
+    def _refuse_oversized(self, frame_type: int, head: bytes) -> None:
+        others, request_id = split_oversized(frame_type, head)
+        error = CommandInvalid(f"the request is too large: it does not fit into a frame of {BODY_BYTES_MAX} bytes")
+        if frame_type == _CALL:
+            self.reply_error(request_id, error)
+            return
+        self._write_answers([Answer(request_id, AnswerStatus.REFUSED, 0, 0, False, "", b"", error.code, error.message)])
+        if others:
+            self.received(frame_type, others)
 
     def _greet(self, hello: Hello) -> None:
         local = self._listener.node
@@ -87,6 +109,8 @@ class ClientConnection(AcceptedConnection):
             return
         self._server.admitted(self)
         self.shaken_hands()
+        self._decoder.head_bytes = HEAD_BYTES
+        local = local._replace(client_address=dialable(local.client_address, self.local_address()))
         self.write(encode_welcome(welcome_to_client(local)))
 
     def _room_for(self, requests: list[SubmitRequest] | list[ProposeRequest]) -> bool:
@@ -116,41 +140,102 @@ class ClientConnection(AcceptedConnection):
         super().invalid(error)
 
     def overflowed(self) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.pause_reading()
+
+    def drained(self) -> None:
+        self._stalled_sweeps = 0
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._loop.call_soon(self._flush)  # Not from within the transport's own write callback.
+
+    def sweep(self) -> int:
+        if self.full and not self.closed:
+            before, self._unread_bytes = self._unread_bytes, self.waiting_bytes
+            self._stalled_sweeps = 0 if self._unread_bytes < before else self._stalled_sweeps + 1
+            if self._stalled_sweeps > STALLED_SWEEPS:
+                self._drop_stalled()
+        return super().sweep()
+
+    def _drop_stalled(self) -> None:
         self._server.log.warning("client_does_not_read", remote=self.remote_address())
         self.abort("the client does not read its answers")
 
     def gone(self) -> None:
+        self._unsent.clear()
         if self.known:
             self._handler.closed(self)
 
     # -- from the node ------------------------------------------------------------------------------
 
     def answer(self, answers: list[Answer]) -> None:
-        """Send these answers in one frame. Dropped when the connection has closed."""
+        """Send these answers, in one frame unless they are large. Dropped when the connection has closed."""
         if self.closed or not answers:
             return
         self._unanswered -= len(answers)
-        self.write(encode_answers(answers))
+        self._unsent.append(answers)
+        self._flush()
+
+    def _flush(self) -> None:
+        while self._unsent and not self.full and not self.closed:
+            answers = self._unsent.popleft()
+            if len(answers) > 1 and sum([len(answer.result) for answer in answers]) > RESULT_BYTES_PER_FRAME:
+                half = len(answers) // 2
+                self._unsent.extendleft((answers[half:], answers[:half]))
+            else:
+                self._write_answers(answers)
+
+    def _write_answers(self, answers: list[Answer]) -> None:
+        try:
+            self.write(_within_limit(encode_answers(answers)))
+        except Exception:  # This runs within the node's turn, where an exception would end the node.
+            for answer in answers:
+                self.write(self._encode_alone(answer))
+
+    def _encode_alone(self, answer: Answer) -> bytes:
+        try:
+            return _within_limit(encode_answers([answer._replace(detail=_sendable(answer.detail))]))
+        except Exception as error:
+            # Not REFUSED, which would tell the client that nothing was executed.
+            detail = f"{self._unsendable(error)} (log index {answer.index})"
+            unknown = Answer(answer.request_id, AnswerStatus.UNKNOWN, 0, 0, False, "", b"", "OUTCOME_UNKNOWN", detail)
+            return encode_answers([unknown])
 
     def reply(self, request_id: int, body: Any) -> None:
-        """Answer a call with ``body``, which is made of what JSON knows (and bytes)."""
-        if self.closed:
-            return
-        frame = encode_reply(request_id, body)
-        if len(frame) > BODY_BYTES_MAX:
-            self.reply_error(
-                request_id,
-                FencepostError(
-                    f"the reply has {len(frame)} bytes; the limit is {BODY_BYTES_MAX}",
-                    next_step="ask for less at once (limit, after_index)",
-                ),
-            )
-            return
-        self.write(frame)
+        """Answer a call with ``body``, which is made of JSON values and bytes."""
+        self._reply(encode_reply, request_id, body)
 
     def reply_error(self, request_id: int, error: FencepostError) -> None:
-        if not self.closed:
-            self.write(encode_reply_error(request_id, error))
+        error.message = _sendable(error.message)
+        self._reply(encode_reply_error, request_id, error)
+
+    def _reply(self, encode: Callable[[int, Any], bytes], request_id: int, body: Any) -> None:
+        if self.waiting_bytes > self._listener.unread_bytes_max + BODY_BYTES_MAX:
+            self._drop_stalled()
+        if self.closed:
+            return
+        try:
+            frame = _within_limit(encode(request_id, body))
+        except Exception as error:  # The outcome is unknown: the call itself may have been executed.
+            failure = FencepostError(self._unsendable(error), next_step="ask for less at once (limit, after_index)")
+            frame = encode_reply_error(request_id, failure)
+        self.write(frame)
+
+    def _unsendable(self, error: Exception) -> str:
+        reason = _sendable(f"the answer cannot be sent: {error}")
+        self._server.log.warning("answer_not_sent", remote=self.remote_address(), reason=reason)
+        return reason
+
+
+def _within_limit(frame: bytes) -> bytes:
+    if len(frame) > BODY_BYTES_MAX:
+        raise ValueError(f"it has {len(frame)} bytes; the limit is {BODY_BYTES_MAX}")
+    return frame
+
+
+def _sendable(message: str) -> str:
+    """Error messages quote outside input, which can be huge or hold lone surrogates."""
+    return message[:65_536].encode(errors="backslashreplace").decode()
 
 
 class ClientListener:
@@ -188,7 +273,7 @@ class ClientListener:
             "silent_sweeps": silent_sweeps,
         }
         self._sweep_s = sweep_s
-        self._port: Port[ClientConnection] | None = None
+        self._port: Port | None = None
 
     async def start(self) -> None:
         """Bind and accept. Raises :class:`ConfigurationError` when the address cannot be had."""

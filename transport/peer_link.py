@@ -67,7 +67,7 @@ class LinkOwner(Protocol):
 
     def hello_to(self, peer: str) -> Hello: ...
 
-    def welcomed(self, peer: str, welcome: Welcome) -> None:
+    def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         """Judge the peer. Raises :class:`HandshakeRefused`."""
 
     def told(self, error: FencepostError) -> None:
@@ -105,7 +105,7 @@ class DialledConnection(FramedConnection):
             self._link.owner.told(error)
             return
         try:
-            self._link.owner.welcomed(self._link.peer, body)
+            self._link.owner.welcomed(self._link.peer, body, self)
         except FencepostError as error:
             self._fail(error)
             return

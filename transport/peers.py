@@ -10,6 +10,7 @@ Whom to dial may change at any time (:meth:`PeerTransport.set_peers`).
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
@@ -18,10 +19,11 @@ from ..raft.core.errors import AcknowledgedLost, FencepostError
 from ..raft.core.messages import AppendEntries, InstallSnapshot, Message, StateDigest
 from ..raft.ports import Clock, PeerHandler, Randomness
 from .acquaintances import Acquaintances
-from .address import Resolver, ThreadResolver, parse_address
+from .address import Resolver, ThreadResolver, dialable, parse_address
 from .backoff import SystemRandomness
 from .codec import Hello, Welcome, encode_message
-from .handshake import LocalNode, hello_to_peer
+from .connection import FramedConnection
+from .handshake import AlreadyRunning, LocalNode, hello_to_peer
 from .peer_link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .peer_port import PeerConnection
 from .ratelimit import RateLimitedLog
@@ -65,7 +67,8 @@ class PeerTransport:
     ) -> None:
         for address in peers.values():
             parse_address(address)
-        self.node = node
+        # If both ports listen on a wildcard, each peer fills in the host at which it reaches this node.
+        self.node = node._replace(client_address=dialable(node.client_address, listen) or node.client_address)
         self.handler = handler
         self._acquaintances = Acquaintances(node, known_instances or {}, remember_instance, on_failure)
         self._addresses: dict[str, str] = {}
@@ -77,7 +80,7 @@ class PeerTransport:
         self._on_failure = on_failure
         self._listen = listen
         self._log = log
-        self._port: Port[PeerConnection] | None = None
+        self._port: Port | None = None
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []
         """Connections to former peers, until what was written has gone out."""
@@ -208,12 +211,18 @@ class PeerTransport:
 
     def links(self) -> dict[str, LinkStatus]:
         """The state of the link to every peer."""
-        return {peer: link.status() for peer, link in self._links.items()}
+        return {
+            peer: link.status()._replace(client_address=self.client_address(peer)) for peer, link in self._links.items()
+        }
 
     def client_address(self, peer: str) -> str:
-        """Where clients reach ``peer``, as it last said in a handshake; empty when unknown."""
-        known: PeerLink | PeerConnection | None = self._links.get(peer) or self._arrived.get(peer)
-        return "" if known is None else known.client_address
+        """Where clients reach ``peer``, which may be this node. Empty when unknown; never a wildcard."""
+        if peer == self.node.node_id:
+            return dialable(self.node.client_address) or dialable(self.node.client_address, f"{socket.gethostname()}:0")
+        if (link := self._links.get(peer)) is not None:
+            return dialable(link.client_address, link.address)
+        arrived = self._arrived.get(peer)
+        return "" if arrived is None else dialable(arrived.client_address, arrived.remote_address())
 
     # -- peers that come and go ---------------------------------------------------------------------
 
@@ -273,8 +282,9 @@ class PeerTransport:
     def hello_to(self, peer: str) -> Hello:
         return hello_to_peer(self.node, peer)
 
-    def welcomed(self, peer: str, welcome: Welcome) -> None:
+    def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         self._acquaintances.welcomed(peer, welcome)
+        self._acquaintances.admitted(peer, connection)
 
     def greeted(self, hello: Hello) -> None:
         self._acquaintances.greeted(hello)
@@ -283,7 +293,7 @@ class PeerTransport:
             raise error
 
     def told(self, error: FencepostError) -> None:
-        if isinstance(error, AcknowledgedLost) and self._on_failure is not None:
+        if isinstance(error, AcknowledgedLost | AlreadyRunning) and self._on_failure is not None:
             # This node has forgotten what others rest on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
 
@@ -298,6 +308,7 @@ class PeerTransport:
             arrived.abort(error.message)
 
     def arrived(self, connection: PeerConnection) -> None:
+        self._acquaintances.admitted(connection.peer, connection)
         before = self._arrived.get(connection.peer)
         self._arrived[connection.peer] = connection
         if before is not None:

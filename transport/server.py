@@ -1,25 +1,22 @@
 """A listening socket and the connections it accepted: what the peer port and the client port share.
 
 It bounds what a stranger may cost: so many connections, so long for a handshake, so much memory
-before it, one log line a while (scenario S37). And it closes without waiting for anyone: handlers
-are closed before the server is waited for, because ``Server.wait_closed`` waits for every connection
-since Python 3.12, idle ones included (scenario S45).
+before it, one log line a while (scenario S37).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
-from ..raft.core.errors import ConfigurationError
-from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
+from ..raft.core.errors import Busy
+from .acceptor import Acceptor
+from .address import Resolver
+from .codec import encode_refuse
 from .connection import FramedConnection
 from .ratelimit import RateLimitedLog
 
 CLOSE_DEADLINE_S = 2.0
-
-AcceptedT = TypeVar("AcceptedT", bound="AcceptedConnection")
 
 
 class AcceptedConnection(FramedConnection):
@@ -86,7 +83,12 @@ class ConnectionTable:
             oldest = next(iter(self._strangers), None)
             victim = connection if oldest is None else oldest
             self.log.warning("connection_limit_reached", port=self.port_kind, limit=self._most)
-            victim.abort("too many connections")
+            error = Busy(
+                f"too many connections: the {self.port_kind} port takes {self._most}",
+                next_step="use fewer connections; for clients, the limit is limits.client_connections",
+            )
+            victim.write(encode_refuse(error))
+            victim.finish(error.message)
             if victim is connection:
                 return
             self.left(victim)
@@ -117,69 +119,27 @@ class ConnectionTable:
                 connection.still_arriving()
 
 
-async def accept_no_more(server: asyncio.Server) -> None:
-    """Whoever has been accepted becomes a connection, and nobody else is accepted.
-
-    Python 3.11 loses a socket that was accepted in the very turn in which its server is closed: nobody
-    is ever told of it, and nobody closes it.
-    """
-    loop = asyncio.get_running_loop()
-    for listening in server.sockets:
-        loop.remove_reader(listening.fileno())
-    await asyncio.sleep(0)  # What was accepted gets its transport,
-    await asyncio.sleep(0)  # and the connection hears of it.
-
-
-class Port(Generic[AcceptedT]):
+class Port(Acceptor):
     """One listening socket. ``start`` binds it, ``close`` ends it and everything accepted."""
 
     def __init__(
         self,
         listen: str,
-        make: Callable[[ConnectionTable], AcceptedT],
+        make: Callable[[ConnectionTable], AcceptedConnection],
         table: ConnectionTable,
         *,
         resolver: Resolver | None = None,
     ) -> None:
-        self._listen = listen
-        self._host, self._port = parse_address(listen)
-        self._make = make
+        super().__init__(listen, table.port_kind, lambda: make(table), encode_refuse, table.log, resolver)
         self.table = table
-        self._resolver = resolver if resolver is not None else ThreadResolver()
-        self._server: asyncio.Server | None = None
-
-    @property
-    def address(self) -> str:
-        """``host:port`` as bound; the real port where 0 was asked for."""
-        if self._server is None or not self._server.sockets:
-            return self._listen
-        name = self._server.sockets[0].getsockname()
-        return format_address(self._host, int(name[1]))
 
     async def start(self) -> None:
-        """Bind and accept. Raises :class:`ConfigurationError` when the address cannot be had."""
-        loop = asyncio.get_running_loop()
-        table = self.table
-        make = self._make
-        try:
-            addresses = await self._resolver.resolve(self._host, self._port)
-            self._server = await loop.create_server(
-                lambda: make(table), [host for host, _ in addresses], self._port, backlog=256
-            )
-        except OSError as error:
-            raise ConfigurationError(
-                f"cannot listen on {self._listen} ({table.port_kind} port): {describe_failure(error)}",
-                tried=[f"{self._listen}  {error}"],
-                next_step="stop the program that uses the address, or choose another one in the configuration",
-            ) from error
-        table.start()
+        await super().start()
+        self.table.start()
 
     async def close(self) -> None:
         """Stop accepting, abort what was accepted, and wait for neither longer than a bound."""
-        server, self._server = self._server, None
-        if server is not None:
-            await accept_no_more(server)
-            server.close()
+        await super().close()
         self.table.stop()
         connections = list(self.table.connections)
         for connection in connections:
@@ -187,9 +147,6 @@ class Port(Generic[AcceptedT]):
         try:
             async with asyncio.timeout(CLOSE_DEADLINE_S):
                 for connection in connections:
-                    # Python 3.11's wait_closed does not wait for these, and their handlers are to be told.
                     await connection.over
-                if server is not None:
-                    await server.wait_closed()
         except TimeoutError:
             self.table.log.warning("close_deadline_passed", port=self.table.port_kind)

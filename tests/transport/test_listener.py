@@ -113,6 +113,8 @@ async def test_known_clients_are_not_pushed_out() -> None:
         late = await RawClient.to(node.address)
         late.send(HELLO)
         await late.until_closed()
+        [refusal] = bodies(late.data)
+        assert (refusal.code, refusal.message) == ("BUSY", "too many connections: the client port takes 1")
         assert node.lines.names() == ["connection_limit_reached"]
         assert (await client.submit(command())).index == 1
 
@@ -169,7 +171,7 @@ async def test_answers_make_room_for_more_requests() -> None:
 
 
 async def test_a_client_that_does_not_read_is_closed_and_others_are_served() -> None:
-    async with Guarded(unread_bytes_max=64 * 1024, sweep_s=3600.0) as node, Client([node.address]) as client:
+    async with Guarded(unread_bytes_max=64 * 1024, handshake_sweeps=1000) as node, Client([node.address]) as client:
         raw = await RawClient.to(node.address)
         raw.send(HELLO + codec.encode_submit([SubmitRequest(1, 2, b"")]))
         node.once = [lambda *_: None]

@@ -1,0 +1,126 @@
+"""The listening sockets of one address: the peer port, the client port or an HTTP port.
+
+``loop.create_server`` accepts a whole burst before any protocol can refuse a connection, which takes every
+descriptor for a moment. Here each socket is kept or closed before the next one is accepted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+
+from ..raft.core.errors import Busy, ConfigurationError
+from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
+from .descriptors import ceiling, open_files_limit
+from .ratelimit import RateLimitedLog
+
+_BACKLOG = 1024
+_ACCEPTS_PER_TURN = 32
+_PAUSE_S = 0.1
+
+
+class Acceptor:
+    """Gives each connection a protocol from ``make``, or sends it ``refusal(error)`` and closes it."""
+
+    def __init__(
+        self,
+        listen: str,
+        port_kind: str,
+        make: Callable[[], asyncio.Protocol],
+        refusal: Callable[[Busy], bytes],
+        log: RateLimitedLog,
+        resolver: Resolver | None,
+    ) -> None:
+        self.sockets: list[socket.socket] = []
+        self._listen = listen
+        self._host, self._port = parse_address(listen)
+        self._kind = port_kind
+        self._make = make
+        self._refusal = refusal
+        self._log = log
+        self._resolver = resolver if resolver is not None else ThreadResolver()
+        self._connecting: set[asyncio.Task[None]] = set()
+
+    @property
+    def address(self) -> str:
+        """``host:port`` as bound; the real port where 0 was asked for."""
+        return format_address(self._host, self.sockets[0].getsockname()[1]) if self.sockets else self._listen
+
+    async def start(self) -> None:
+        """Bind and accept. Raises :class:`ConfigurationError` when the address is not available."""
+        try:
+            self._bind([host for host, _ in await self._resolver.resolve(self._host, self._port)])
+        except OSError as error:
+            await self.close()
+            raise ConfigurationError(
+                f"cannot listen on {self._listen} ({self._kind} port): {describe_failure(error)}",
+                tried=[f"{self._listen}  {error}"],
+                next_step="stop the program that uses the address, or choose another one in the configuration",
+            ) from error
+        for listening in self.sockets:
+            listening.setblocking(False)
+            self._watch(listening)
+
+    def _bind(self, hosts: list[str]) -> None:
+        for host in hosts:
+            try:
+                family, _, _, _, address = socket.getaddrinfo(host, self._port, flags=socket.AI_NUMERICHOST)[0]
+                self.sockets.append(socket.create_server(address, family=family, backlog=_BACKLOG))
+            except OSError as error:
+                # "localhost" resolves to ::1 also where IPv6 is disabled.
+                unsupported = error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
+                if not unsupported or (host == hosts[-1] and not self.sockets):
+                    raise
+
+    async def close(self) -> None:
+        """Stop listening. On return, every accepted socket has its protocol, which the caller must close."""
+        while self.sockets:
+            with self.sockets.pop() as listening:
+                asyncio.get_running_loop().remove_reader(listening.fileno())
+        if self._connecting:
+            await asyncio.wait(self._connecting)
+
+    def _watch(self, listening: socket.socket) -> None:
+        if listening in self.sockets:
+            asyncio.get_running_loop().add_reader(listening.fileno(), self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(_ACCEPTS_PER_TURN):
+            try:
+                accepted = listening.accept()[0]
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                # The socket stays readable, so the loop would spin without a pause.
+                self._log.warning("accept_failed", port=self._kind, reason=describe_failure(error))
+                loop.remove_reader(listening.fileno())
+                loop.call_later(_PAUSE_S, self._watch, listening)
+                return
+            accepted.setblocking(False)
+            if accepted.fileno() >= ceiling(self._kind):
+                self._refuse(accepted)
+            else:
+                task = loop.create_task(self._connect(accepted))
+                self._connecting.add(task)
+                task.add_done_callback(self._connecting.discard)
+
+    async def _connect(self, accepted: socket.socket) -> None:
+        try:
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await asyncio.get_running_loop().connect_accepted_socket(self._make, accepted)
+        except OSError:  # Already reset by the other end.
+            accepted.close()
+
+    def _refuse(self, accepted: socket.socket) -> None:
+        error = Busy(
+            f"too many connections for the server's limit of {open_files_limit()} open files",
+            next_step="use fewer connections, or raise the server's limit (ulimit -n, LimitNOFILE)",
+        )
+        self._log.warning("open_files_limit_reached", port=self._kind, reason=error.message, next_step=error.next_step)
+        with accepted, suppress(OSError):
+            accepted.send(self._refusal(error))
+            accepted.recv(1 << 16)  # Closing with unread data resets the connection, which may discard the refusal.

@@ -1,0 +1,58 @@
+"""Keeps incoming connections from taking the file descriptors that the log and the resources need.
+
+POSIX hands out the lowest free descriptor. If no accepted socket may keep one of the highest N numbers, N descriptors
+remain for everything else, however many ports and nodes the process has. Nothing needs to be counted.
+"""
+
+from __future__ import annotations
+
+import resource
+import sys
+from contextlib import suppress
+
+from ..raft.logs import get_logger
+
+RESERVED = {"peer": 64, "http": 96, "client": 128}
+"""Descriptors that each kind of port leaves free, in addition to those for resources. Clients are refused first,
+then probes, then peers."""
+
+_MACOS_OPEN_MAX = 10_240
+_LOG = get_logger("fencepost.transport")
+
+_for_resources = 32
+
+
+def open_files_limit() -> int:
+    return _finite(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+
+
+def ceiling(port_kind: str) -> int:
+    """The lowest descriptor that a connection to this kind of port may not keep."""
+    limit = open_files_limit()
+    # Under a very low limit the reserves shrink in proportion, or no client could connect at all.
+    affordable = max(limit // 2, limit - 128)
+    share = min(1.0, affordable / (RESERVED["client"] + _for_resources))
+    return limit - int((RESERVED[port_kind] + _for_resources) * share)
+
+
+def provide_descriptors(*, connections: int, for_resources: int) -> None:
+    """Raise the soft limit and size the reserve. Only for our own processes: a host program's limit is its own."""
+    global _for_resources
+    _for_resources = for_resources
+    needed = connections + for_resources + RESERVED["client"]
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    for wanted in (_MACOS_OPEN_MAX, 2 * needed):
+        if wanted > open_files_limit():
+            with suppress(ValueError, OSError):  # macOS reports no hard limit, but has one.
+                resource.setrlimit(resource.RLIMIT_NOFILE, (min(wanted, _finite(hard)), hard))
+    if open_files_limit() < needed:
+        _LOG.warning(
+            "the limit on open files is too low for the configured connections",
+            limit=open_files_limit(),
+            needed=needed,
+            next_step="raise the hard limit (ulimit -Hn, LimitNOFILE)",
+        )
+
+
+def _finite(limit: int) -> int:
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
