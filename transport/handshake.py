@@ -103,6 +103,7 @@ def hello_to_peer(local: LocalNode, to_node_id: str) -> Hello:
         boot=local.boot,
         process=local.process,
         state_digests=True,
+        clocks=True,
     )
 
 
@@ -118,6 +119,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         boot=local.boot,
         process=local.process,
         state_digests=True,
+        clocks=True,
     )
 
 
@@ -222,7 +224,7 @@ def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: i
         raise IncarnationMismatch(
             f"node {welcome.node_id} is of incarnation {welcome.incarnation} of cluster {welcome.cluster_id!r}, "
             f"and others are of {incarnation}: it missed a restore or a forced recovery",
-            next_step=f"stop {welcome.node_id}; docs/operations.md, INCARNATION_MISMATCH",
+            next_step=f"stop {welcome.node_id}; fencepost explain INCARNATION_MISMATCH",
         )
 
 
@@ -249,7 +251,7 @@ def _check_cluster(local: LocalNode, cluster_id: str, incarnation: int, node_id:
         raise IncarnationMismatch(
             f"node {node_id} is of incarnation {incarnation} of the cluster, but node {local.node_id} "
             f"of {local.incarnation}: one of them missed a restore or a forced recovery",
-            next_step="stop the node of the lower incarnation; docs/operations.md, INCARNATION_MISMATCH",
+            next_step="stop the node of the lower incarnation; fencepost explain INCARNATION_MISMATCH",
         )
 
 
@@ -274,7 +276,7 @@ def _check_instance(
         raise HandshakeRefused(f"node {node_id} names no instance of its data directory")
     known = known_instances.get(node_id)
     if known is not None and known != instance_id:
-        next_step = f"put back the data directory that {node_id} had; docs/operations.md, 'When something is lost'"
+        next_step = f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED"
         if not is_peer:
             next_step = f"{next_step}; if it was never a member: join under a node id that was never used"
         raise InstanceChanged(
@@ -292,5 +294,5 @@ def _check_bootstrap(local: LocalNode, node_id: str, digest: str) -> None:
             f"node {local.node_id} was first started with the voters {', '.join(sorted(local.bootstrap_voters))}, "
             f"and node {node_id} with others: two clusters under the id {local.cluster_id!r}",
             next_step="compare [peers] in the files that both were first started with; "
-            "docs/operations.md, BOOTSTRAP_MISMATCH",
+            "fencepost explain BOOTSTRAP_MISMATCH",
         )

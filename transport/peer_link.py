@@ -111,6 +111,7 @@ class DialledConnection(FramedConnection):
             return
         self._link.client_address = body.client_address
         self._link.takes_digests = body.state_digests
+        self._link.takes_clocks = body.clocks
         self.shaken_hands()
         self.ready.set_result(None)
 
@@ -155,6 +156,7 @@ class PeerLink:
         self.owner = owner
         self.limits = limits
         self.client_address = ""
+        self.takes_clocks = False
         self.takes_digests = False
         """The peer takes ``StateDigest``, by its last handshake."""
         self.connection: DialledConnection | None = None

@@ -48,6 +48,7 @@ class PeerConnection(AcceptedConnection):
         """The way back; None as long as nothing was sent on it."""
         self.peer = ""
         self.client_address = ""
+        self.takes_clocks = False
         self.takes_digests = False
         """The peer takes ``StateDigest``."""
 
@@ -72,6 +73,7 @@ class PeerConnection(AcceptedConnection):
         self.peer = hello.node_id
         self.client_address = hello.client_address
         self.takes_digests = hello.state_digests
+        self.takes_clocks = hello.clocks
         self._server.admitted(self)
         self.shaken_hands()
         self.write(encode_welcome(welcome_to_peer(self._owner.node)))

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from ..raft.core.errors import AcknowledgedLost, FencepostError
-from ..raft.core.messages import AppendEntries, InstallSnapshot, Message, StateDigest
+from ..raft.core.messages import AppendEntries, ClockQuery, ClockReading, InstallSnapshot, Message, StateDigest
 from ..raft.ports import Clock, PeerHandler, Randomness
 from .acquaintances import Acquaintances
 from .address import Resolver, ThreadResolver, dialable, parse_address
@@ -120,6 +120,10 @@ class PeerTransport:
             return
         if type(message) is StateDigest and not path.takes_digests:
             return  # Of a version before these: it would take the frame for garbage.
+        if not path.takes_clocks and type(message) in (ClockQuery, ClockReading):
+            if type(message) is ClockQuery:  # Answer for an older peer, so that the node does not wait for it.
+                self.handler.receive(to, ClockReading(message.sent_at, None))
+            return
         if message is not self._encoded:
             self._frame = encode_message(message)
             self._encoded = message
