@@ -166,15 +166,13 @@ class Nemesis:
         await until(leads, within_s=RECOVERS_WITHIN_S, what=f"{node} as leader")
 
     async def _flood(self, leader: str) -> None:
-        """More connections than the node has descriptors, while it needs some for peers that restart."""
+        """More connections than the node has descriptors, while its log keeps needing new files."""
         endpoint = self._cluster.endpoints[leader]
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(Client([endpoint], timeout_s=2)) for _ in range(FLOOD_CLIENTS)]
             calls = (client.call("status", {}, endpoint=endpoint) for client in clients)
             await asyncio.gather(*calls, return_exceptions=True)
-            peers = [node for node in self._cluster.nodes if node != leader]
-            self._cluster.kill(*peers)
-            self._cluster.start(*peers)
+            await asyncio.sleep(4 * ELECTION_TIMEOUT_S)
             await self._survives(leader, "a flood of connections")
 
     async def _stall_log(self, leader: str) -> None:
@@ -193,6 +191,7 @@ class Nemesis:
         async def follows() -> bool:
             with suppress(FencepostError):
                 await self._cluster.call(node, "cluster.step_down")
+            await asyncio.sleep(ELECTION_TIMEOUT_S)  # A node that is failing still answers for a moment.
             status = await self._cluster.status(node)
             return status is not None and status["leader"] not in (node, "", None)
 

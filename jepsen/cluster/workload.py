@@ -26,6 +26,10 @@ DEFINITIONS = """
 election_timeout = "500ms"
 heartbeat = "50ms"
 
+[storage]
+# Small, so that faults meet a node that opens files.
+segment = "64KiB"
+
 [snapshots]
 # Nodes start from snapshots, and yet the whole log is there in the end to be looked at.
 entries = 5000
