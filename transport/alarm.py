@@ -7,6 +7,8 @@ from collections.abc import Callable
 
 NEVER = 1 << 63
 _S = 1_000_000_000
+_SLACK_S = 0.002
+"""uvloop rounds its clock and delays to milliseconds. A callback that comes early sets the alarm again and spins."""
 
 
 class Alarm:
@@ -32,7 +34,7 @@ class Alarm:
             self._timer.cancel()
         self.at_ns = at_ns
         delay_s = max(0, at_ns - self._now()) / _S
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self._fire)
+        self._timer = asyncio.get_running_loop().call_later(delay_s and delay_s + _SLACK_S, self._fire)
 
     def close(self) -> None:
         """Never call back again, whoever still asks."""

@@ -10,6 +10,8 @@ from fencepost.raft.core.errors import NotFound
 from fencepost.raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
+    ClockQuery,
+    ClockReading,
     InstallSnapshot,
     InstallSnapshotResponse,
     MachineDigest,
@@ -58,6 +60,8 @@ MESSAGES: list[Message] = [
     TimeoutNow(3),
     ReadIndex(3, 9),
     ReadIndexResponse(3, 9, 41),
+    ClockQuery(5),
+    ClockReading(5, 1_700_000_000_000_000_000),
     StateDigest(2000, [MachineDigest(2, bytes(range(9))), MachineDigest(3, b"")]),
 ]
 
