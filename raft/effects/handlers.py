@@ -1,4 +1,4 @@
-"""What a handler written by a user gets, and what it may raise (concepts: The life of a command)."""
+"""What a handler written by a user gets, and what it may raise (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

@@ -82,7 +82,12 @@ class ThreadRuntime:
 
     def _main(self) -> None:
         asyncio.set_event_loop(self._loop)
-        self._loop.run_forever()
+        while True:
+            # asyncio lets these two escape from any task, such as one that a handler started. That task has failed
+            # with it; the others go on.
+            with suppress(SystemExit, KeyboardInterrupt):
+                self._loop.run_forever()
+                break
         self._loop.close()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:

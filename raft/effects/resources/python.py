@@ -1,29 +1,28 @@
 """Handlers written in Python, for everything that has no resource of its own.
 
 The guarantee is declared, not enforced: what the other side does with the operation id and the
-token, only the handler's author knows (concepts: What can be promised depends on the resource).
+token, only the handler's author knows (docs/guarantees.md).
 """
 
 from __future__ import annotations
 
 import asyncio
 import importlib
-import inspect
 import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar
 
-import msgspec
-
+from ... import values
 from ...core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
 from ...logs import get_logger
-from ...outbox.codec import canonical_json
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ..handlers import ClaimContext, EffectContext, Permanent, Retryable
 from .ledger import StoredFence, check_fence
+from .python_call import Call, HandlerCrashed, Interrupted, printable
 
 RESULT_BYTES_MAX = 64 * 1024
 
@@ -40,6 +39,9 @@ speaks against it: ``StaleLeader``, ``DuplicateGeneration`` or ``WrongCluster``.
 
 CLAIM_TIMEOUT_S = 8.0
 """Shorter than what a leader waits for any claim (``effects.bounds``), so that the error names the hook."""
+
+OVERRUN_POLL_S = 0.02
+"""Polled, since callbacks cannot be taken off the future of a thread that hangs for good."""
 
 HORIZON_NS = 23 * 3_600_000_000_000
 """Many APIs forget a key after a day."""
@@ -105,12 +107,17 @@ class PythonResource:
         self._cluster_id = cluster_id
         self._definitions = dict(effects)
         self._horizon_ns = horizon_ns if guarantee is Guarantee.KEYED else 0
+        self.retry_horizon_ns = (horizon_ns or HORIZON_NS) if guarantee is Guarantee.KEYED else 0
         self._claim_hook = claim
         self._hook: ClaimHook | None = None
         self._handlers: dict[str, Handler] = {}
         self._queries: dict[str, Handler] = {}
         self._threads: ThreadPoolExecutor | None = None
         self._fence: StoredFence | None = None
+        self._revoked: FencingToken | None = None
+        self._calls: dict[Call, FencingToken] = {}
+        self._on_threads: dict[str, Future[Any]] = {}
+        """Plain handlers that have not returned, by operation id. They may outlive their attempt."""
 
     async def open(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
@@ -145,13 +152,12 @@ class PythonResource:
         log = _log.bind(resource=self.name, token=str(token))
         context = ClaimContext(token, holder, self._cluster_id, deadline, log)
         try:
-            async with asyncio.timeout(CLAIM_TIMEOUT_S):
-                await _Call(self._hook, context).run(self._threads)
+            await Call(self._hook, context).run(self._threads, CLAIM_TIMEOUT_S)
         except FenceError:
             raise
         except Exception as error:
             raise ResourceUnavailable(
-                f"resource {self.name!r}: its claim hook raised {type(error).__name__}: {error}",
+                f"resource {self.name!r}: its claim hook raised {_described(error)}",
                 next_step="nothing, if the other side is away: it is called again",
                 outcome=Outcome.UNKNOWN,
             ) from error
@@ -163,6 +169,17 @@ class PythonResource:
             raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
         self._pass_fence(token, holder)
         return [await self._attempt(self._threads, token, holder, attempt) for attempt in attempts]
+
+    async def revoke(self, token: FencingToken) -> None:
+        """The leader of ``token`` was deposed: cancel its async handlers, which its successor will repeat.
+
+        Those of a naked resource finish: nobody repeats them, so cancelling would leave the effect half done.
+        """
+        self._revoked = max(token, self._revoked or token)
+        if self.guarantee is not Guarantee.NAKED:
+            for call, own in self._calls.items():
+                if own <= token:
+                    call.revoke()
 
     @property
     def absence_is_final(self) -> bool:
@@ -196,38 +213,57 @@ class PythonResource:
             why = f"this node knows no effect {attempt.effect!r} of this resource"
             return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
         timeout_s = self._definitions[attempt.effect].timeout_ns / 1e9
+        try:
+            payload = _decode(attempt.payload)
+        except values.InvalidValue as error:
+            return AttemptOutcome(AttemptStatus.FAILED, b"", f"payload: {error}", False)
+        if not await self._earlier_call_ended(attempt.operation_id, timeout_s):
+            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", "an earlier attempt's handler is still running", False)
         context = self._context(token, holder, attempt, timeout_s)
         if self._horizon_ns and attempt.age_ns > self._horizon_ns:
             known = await self._too_old(threads, context, attempt)
             if known is not None:
                 return known
-        call = _Call(handler, context, _decode(attempt.payload))
+        if self._revoked is not None and token <= self._revoked:
+            return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
+        call = Call(handler, context, payload)
+        self._calls[call] = token
         try:
-            async with asyncio.timeout(timeout_s) as timeout:
-                result = await call.run(threads)
-        except FenceError:
-            raise
+            result = await call.run(threads, timeout_s, partial(self._track, attempt.operation_id))
         except Retryable as error:
             return AttemptOutcome(AttemptStatus.RETRY, b"", error.message, False)
         except Permanent as error:
             return AttemptOutcome(AttemptStatus.FAILED, b"", error.message, False)
-        except Exception as error:
-            # Cancellation is no Exception and goes through: authority was lost, nobody asks any more.
-            if timeout.expired() and not call.started:
+        except (Interrupted, HandlerCrashed) as error:
+            if call.thread is not None and call.thread.cancelled():
                 why = f"all {self.concurrency} threads of the resource are busy"
                 return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
             # No answer, or one that nobody foresaw: the effect may have taken place. What follows
             # from that depends on the guarantee and is the dispatcher's to judge.
-            why = f"no answer within {timeout_s:g} s" if timeout.expired() else f"{type(error).__name__}: {error}"
-            if not timeout.expired():
-                context.log.warning("handler raised", exc_info=error)
+            if isinstance(error, HandlerCrashed):
+                context.log.warning("handler raised", exc_info=error.__cause__)
             if self.guarantee is Guarantee.NAKED:
                 # Applied is a fact. Not applied is none: what was sent may still be on its way.
                 answer = await self._ask(threads, context, attempt)
                 if answer is not None and answer is not False:
                     return AttemptOutcome(AttemptStatus.SUCCEEDED, self._encode(context, answer), "", True)
-            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False)
+            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", str(error), False)
+        finally:
+            del self._calls[call]
         return AttemptOutcome(AttemptStatus.SUCCEEDED, self._encode(context, result), "", False)
+
+    def _track(self, operation_id: str, thread: Future[Any]) -> None:
+        self._on_threads[operation_id] = thread
+        thread.add_done_callback(lambda _: self._on_threads.pop(operation_id, None))
+
+    async def _earlier_call_ended(self, operation_id: str, timeout_s: float) -> bool:
+        """A thread cannot be stopped, so the next attempt waits for it instead of running beside it."""
+        deadline = time.monotonic() + timeout_s
+        while operation_id in self._on_threads:
+            if time.monotonic() >= deadline:
+                return False
+            await asyncio.sleep(OVERRUN_POLL_S)
+        return True
 
     async def _too_old(
         self, threads: ThreadPoolExecutor, context: EffectContext, attempt: Attempt
@@ -248,8 +284,8 @@ class PythonResource:
         if query is None:
             return None
         try:
-            async with asyncio.timeout(self._definitions[attempt.effect].timeout_ns / 1e9):
-                return await _Call(query, context, _decode(attempt.payload)).run(threads)
+            timeout_s = self._definitions[attempt.effect].timeout_ns / 1e9
+            return await Call(query, context, _decode(attempt.payload)).run(threads, timeout_s)
         except FenceError:
             raise
         except Exception as error:
@@ -277,9 +313,9 @@ class PythonResource:
     def _encode(context: EffectContext, result: Any) -> bytes:
         """The result as JSON. The effect is done: a result that cannot be kept does not undo it."""
         try:
-            encoded = canonical_json(result)
-        except (TypeError, ValueError) as error:
-            context.log.warning("result is not JSON and is not kept", error=str(error))
+            encoded = values.encode(result)
+        except Exception as error:  # Encoding may execute the result's own code.
+            context.log.warning("result is not JSON and is not kept", error=printable(error))
             return b"null"
         if len(encoded) > RESULT_BYTES_MAX:
             context.log.warning("result is too large and is not kept", bytes=len(encoded), limit=RESULT_BYTES_MAX)
@@ -322,7 +358,7 @@ def load_handler(handler: str) -> Handler:
         raise ValueError("it must have the form module:function")
     try:
         found: Any = importlib.import_module(module_name)
-    except Exception as error:  # Importing runs the user's code, which may raise anything.
+    except (Exception, SystemExit) as error:  # Importing runs the user's code, which may raise anything.
         raise ValueError(f"{type(error).__name__}: {error}") from error
     for part in function_name.split("."):
         found = getattr(found, part, None)
@@ -332,28 +368,14 @@ def load_handler(handler: str) -> Handler:
     return handler_found
 
 
-class _Call:
-    """One call of a function of the user's, which knows whether that was reached at all."""
-
-    def __init__(self, function: Callable[..., Any], *arguments: Any) -> None:
-        self._function = function
-        self._arguments = arguments
-        self.started = False
-
-    async def run(self, threads: ThreadPoolExecutor) -> Any:
-        if inspect.iscoroutinefunction(self._function):
-            return await self._enter()
-        result = await asyncio.get_running_loop().run_in_executor(threads, self._enter)
-        # A plain function may also hand out a coroutine (functools.partial, an object with __call__).
-        return await result if inspect.isawaitable(result) else result
-
-    def _enter(self) -> Any:
-        self.started = True
-        return self._function(*self._arguments)
+def _described(error: Exception) -> str:
+    if isinstance(error, HandlerCrashed):
+        return str(error)
+    return f"{'TimeoutError' if isinstance(error, Interrupted) else type(error).__name__}: {printable(error)}"
 
 
 def _decode(payload: bytes) -> Any:
     try:
-        return msgspec.json.decode(payload)
-    except msgspec.DecodeError:
+        return values.parse(payload)
+    except values.NotJson:
         return payload

@@ -41,8 +41,8 @@ async def open_python() -> AsyncIterator[Open]:
         await resource.close()
 
 
-async def run(resource: PythonResource, payload: Any = None, term: int = 1) -> AttemptOutcome:
-    attempt = attempt_of(payload, "op-1", 7, lane="k", number=3, effect="send")
+async def run(resource: PythonResource, payload: Any = None, term: int = 1, name: str = "op-1") -> AttemptOutcome:
+    attempt = attempt_of(payload, name, 7, lane="k", number=3, effect="send")
     (outcome,) = await resource.execute(token(term), f"n{term}", [attempt])
     return outcome
 
@@ -206,7 +206,7 @@ async def test_a_plain_handler_blocks_no_other(open_python: Open) -> None:
         return threading.current_thread().name
 
     resource = await open_python(meet, concurrency=2)
-    first, second = await asyncio.gather(run(resource), run(resource))
+    first, second = await asyncio.gather(run(resource), run(resource, name="op-2"))
     assert first.result.startswith(b'"resource-mail')
     assert first.result != second.result
 
@@ -279,3 +279,89 @@ async def test_closed_is_closed(open_python: Open) -> None:
     with pytest.raises(ResourceUnavailable) as caught:
         await run(resource)
     assert caught.value.outcome is Outcome.RETRY
+
+
+# -- handlers that misbehave, overrun or lose their leader ----------------------------------------------
+
+
+class UnprintableError(Exception):
+    def __str__(self):
+        raise RuntimeError("no text")
+
+
+@pytest.mark.parametrize("plain", [True, False])
+@pytest.mark.parametrize(
+    ("error", "status", "text"),
+    [
+        (SystemExit(3), AttemptStatus.UNKNOWN, "SystemExit: 3"),
+        (KeyboardInterrupt(), AttemptStatus.UNKNOWN, "KeyboardInterrupt"),
+        (asyncio.CancelledError(), AttemptStatus.UNKNOWN, "CancelledError"),
+        (GeneratorExit(), AttemptStatus.UNKNOWN, "GeneratorExit"),
+        (StopIteration(), AttemptStatus.UNKNOWN, "StopIteration"),
+        (UnprintableError(), AttemptStatus.UNKNOWN, "UnprintableError"),
+        (Permanent(ValueError("bad count")), AttemptStatus.FAILED, "bad count"),
+        (Retryable(503), AttemptStatus.RETRY, "503"),
+    ],
+)
+async def test_any_exception_ends_only_its_attempt(open_python, error, status, text, plain):
+    outcome = await run(await open_python(_raising(error, plain=plain)))
+    assert outcome.status == status
+    assert text in outcome.error
+
+
+async def test_numbers_pass_through_a_handler_exactly_or_fail_the_command(open_python):
+    resource = await open_python(_plain)
+    attempt = attempt_of(None, "op-1", 7, effect="send")
+    exact = b"[98765432109876543.21,123456789012345678901234567890,0.1]"
+    [outcome] = await resource.execute(token(1), "n1", [attempt._replace(payload=exact)])
+    assert outcome.result == exact
+    [outcome] = await resource.execute(token(1), "n1", [attempt._replace(payload=b'{"a":1e999}')])
+    assert (outcome.status, outcome.error) == (AttemptStatus.FAILED, "payload: the number 1e999 is out of range at $.a")
+
+
+async def test_a_plain_handler_never_runs_beside_its_own_next_attempt(open_python):
+    gate, events = threading.Event(), []
+
+    def handler(context, payload):
+        events.append("in")
+        gate.wait(30)
+        events.append("out")
+
+    resource = await open_python(handler, timeout_ns=100_000_000)
+    async with asyncio.timeout(20):
+        while not events:
+            await run(resource)
+        blocked = await run(resource)
+        gate.set()
+        while (await run(resource)).status != AttemptStatus.SUCCEEDED:
+            pass
+    assert (blocked.status, blocked.error) == (AttemptStatus.UNKNOWN, "an earlier attempt's handler is still running")
+    assert events[:4] == ["in", "out", "in", "out"]
+
+
+@pytest.mark.parametrize(
+    ("guarantee", "plain", "term", "status"),
+    [
+        (Guarantee.FENCED, False, 1, AttemptStatus.UNKNOWN),
+        (Guarantee.KEYED, False, 1, AttemptStatus.UNKNOWN),
+        (Guarantee.KEYED, False, 2, AttemptStatus.SUCCEEDED),
+        (Guarantee.KEYED, True, 1, AttemptStatus.SUCCEEDED),
+        (Guarantee.NAKED, False, 1, AttemptStatus.SUCCEEDED),
+    ],
+)
+async def test_revoking_a_token_cancels_or_drains_by_guarantee(open_python, guarantee, plain, term, status):
+    entered, gate = threading.Event(), threading.Event()
+
+    def blocking(context, payload):
+        entered.set()
+        gate.wait(30)
+
+    async def awaiting(context, payload):
+        await asyncio.to_thread(blocking, context, payload)
+
+    resource = await open_python(blocking if plain else awaiting, guarantee=guarantee, allow_duplicates=True)
+    running = asyncio.create_task(run(resource, term=term))
+    await asyncio.to_thread(entered.wait, 30)
+    await resource.revoke(token(1))
+    gate.set()
+    assert (await running).status == status
