@@ -37,7 +37,7 @@ class Client:
             answer = await client.submit(Command("op-1", "ledger", "credit", "", b"{}"))
 
     Every method ends within its timeout. Errors are those of :mod:`fencepost.raft.core.errors`, and
-    each says whether the command may have been executed (concepts: The four answers).
+    each says whether the command may have been executed (docs/lifecycle.md).
     """
 
     def __init__(

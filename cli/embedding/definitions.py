@@ -24,8 +24,8 @@ class Retry:
     """When an attempt that did not succeed is followed by another. The pause before attempt n+1 is drawn from zero to
     ``backoff_s * 2**(n-1)``, at most ``backoff_max_s`` (full jitter)."""
 
-    max_attempts: int = 10
-    """Failed attempts after which a command is dead."""
+    max_attempts: int | None = None
+    """Failed attempts after which a command is dead. None: 10, or until the horizon of a resource that has one."""
     backoff_s: float = 0.1
     backoff_max_s: float = 30.0
 
@@ -88,7 +88,7 @@ class Attached:
             "kind": "attached" if self.guarantee is None else "handlers",
             "guarantee": "" if self.guarantee is None else self.guarantee.value,
             "required": self.required,
-            "max_attempts": self.retry.max_attempts,
+            "max_attempts": self.retry.max_attempts or 10,
             "effects": {name: effect.described() for name, effect in sorted(effects.items())},
         }
 

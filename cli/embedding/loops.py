@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+import functools
+import os
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from typing import Any, TypeVar, cast
+
+from ...raft.core.errors import ConfigurationError
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
@@ -15,3 +20,47 @@ async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T])
     if loop is asyncio.get_running_loop() or not loop.is_running():
         return await work
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
+
+
+class Home:
+    """The loop and process that a node was started on."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        if self._pid != os.getpid():
+            work.close()
+            raise ConfigurationError(
+                "the node belongs to the process that this one was forked from",
+                next_step="reach it with a Client or SyncClient",
+            )
+        return work if self._loop is asyncio.get_running_loop() else on_loop(self._loop, work)
+
+
+def at_home(method: F) -> F:
+    """Execute an async method on ``self._home``, once there is one."""
+
+    @functools.wraps(method)
+    async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        work = method(self, *args, **kwargs)
+        return await (work if self._home is None else self._home.run(work))
+
+    return cast(F, call)
+
+
+def iterates_at_home(method: F) -> F:
+    """:func:`at_home` for each step of an async generator."""
+
+    @at_home
+    async def step(self: Any, source: AsyncGenerator[Any, None]) -> Any:
+        return await anext(source, None)
+
+    @functools.wraps(method)
+    async def iterate(self: Any, /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any, None]:
+        source = method(self, *args, **kwargs)
+        while (item := await step(self, source)) is not None:
+            yield item
+
+    return cast(F, iterate)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, TypeVar, overload
+from uuid import UUID
 
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import ConfigurationError, NoLeader, NotFound, NotLeader, TransportError
@@ -16,9 +17,11 @@ from ...raft.effects.activation import ActivationState
 from ...raft.node.reads import Consistency
 from ..config import NodeConfiguration
 from ..parts import Parts
+from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
 from .envelope import Envelope, Retention, decode_envelope, encode_envelope
 from .life import Life
+from .loops import Home, at_home, iterates_at_home
 from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
 from .settings import NodeSettings, configuration_of
@@ -43,7 +46,8 @@ class Node(Generic[C, R]):
     ``settings`` are :class:`NodeSettings` or the path of a configuration file, whose resources are served then as
     well. ``machine`` is the embedder's :class:`StateMachine`, new and empty; ``commands`` and ``results`` make bytes
     of what it takes and gives (by itself msgpack, of the types that its ``apply`` is annotated with). Opening the log
-    holds the loop for as long as it takes. A node is entered once.
+    holds the loop for as long as it takes. A node is entered once. A machine that an earlier node has used is reset
+    to its initial snapshot. The methods may be called on any event loop of the process.
 
     A node that fails (its disk, its state machine) stops acting, ends everything that waits, and raises its error
     from :meth:`stopped`, from whatever is asked of it later, and from ``async with`` at the end.
@@ -84,7 +88,7 @@ class Node(Generic[C, R]):
         lease_reads: bool = False,
     ) -> None:
         """``lease_reads`` lets ``consistency="lease"`` be answered without asking a quorum, on the same terms on every
-        node (concepts: Reading). Raises :class:`ConfigurationError`."""
+        node (docs/guarantees.md). Raises :class:`ConfigurationError`."""
         if min(retention) < 1:
             raise ConfigurationError(f"a retention of {tuple(retention)} remembers nothing")
         self._configuration = configuration_of(settings)
@@ -93,11 +97,15 @@ class Node(Generic[C, R]):
         self._outbox = outbox
         self._machine: EmbeddedMachine[C, R] | None = None
         if machine is not None:
+            check_methods(machine)
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # One of the two is there.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Likewise.
             self._machine = EmbeddedMachine(machine, self._commands, self._results)
         self._life: Life | None = None
+        self._home: Home | None = None
+        self._user_machine = machine
+        self._use: MachineUse | None = None
 
     # -- life ---------------------------------------------------------------------------------------
 
@@ -109,8 +117,11 @@ class Node(Generic[C, R]):
         parts = Parts(machine=self._machine, lease_reads=self._lease_reads)
         if outbox is not None:
             parts = _with_outbox(parts, outbox, self._configuration)
-        life = self._life = Life(self._configuration, parts, timeout_s=TIMEOUT_S)
+        if self._user_machine is not None:
+            self._use = acquire(self._user_machine)
+        self._home = Home()
         try:
+            life = self._life = Life(self._configuration, parts, timeout_s=TIMEOUT_S)
             if outbox is not None:
                 outbox.bind(life.submissions)
             await life.start()
@@ -127,6 +138,7 @@ class Node(Generic[C, R]):
         if error is None and failure is not None:
             raise failure
 
+    @at_home
     async def close(self, *, hand_over: bool = True) -> None:
         """End what ``async with`` would end. Idempotent and bounded (some seconds).
 
@@ -134,13 +146,18 @@ class Node(Generic[C, R]):
         election timeout. What still waits hears that its outcome is unknown, or that it was not begun.
         """
         life = self._life
-        if life is not None:
-            try:
+        use, self._use = self._use, None
+        try:
+            if life is not None:
                 await life.close(hand_over=hand_over)
-            finally:
-                if self._outbox is not None:
-                    self._outbox.release(life.submissions)
+        finally:
+            if life is not None and self._outbox is not None:
+                self._outbox.release(life.submissions)
+            if use is not None and self._machine is not None:
+                # An apply that raised is not counted, but may have changed the state.
+                use.release(changed=self._machine.applied > 0 or (life is not None and life.failure is not None))
 
+    @at_home
     async def stopped(self) -> None:
         """Wait until the node has stopped: returns after :meth:`close`, raises the error that it failed by."""
         life = self._begun
@@ -163,11 +180,12 @@ class Node(Generic[C, R]):
 
     # -- commands -----------------------------------------------------------------------------------
 
+    @at_home
     async def propose(
         self,
         command: C,
         *,
-        id: str | None = None,
+        id: str | UUID | None = None,
         timeout: float | None = None,  # noqa: ASYNC109 - covers tries on several nodes
     ) -> Applied[R]:
         """Have ``command`` committed and applied, on whichever node this is; ``timeout`` in seconds, by itself 30.
@@ -189,6 +207,7 @@ class Node(Generic[C, R]):
         answer = await life.submissions.propose(encode_envelope(envelope), operation_id, timeout)
         return applied_of(answer, self._results)
 
+    @at_home
     async def read(
         self,
         query: Callable[[], T],
@@ -227,6 +246,7 @@ class Node(Generic[C, R]):
 
     # -- what happens -------------------------------------------------------------------------------
 
+    @iterates_at_home
     async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C], None]:
         """The commands of the state machine from log index ``start`` on, as they are applied here, for ever; ends
         when the node is closed. Raises :class:`NotFound` if a snapshot has taken the place of what was asked for."""
@@ -261,6 +281,7 @@ class Node(Generic[C, R]):
                 found.append(LogEntry(each.index, each.term, each.time_ns, envelope.operation_id, command))
         return found, at
 
+    @iterates_at_home
     async def leadership(self) -> AsyncGenerator[Leadership, None]:
         """Who leads, now and after each change, until the node ends. Whoever is slow misses what lay in between, but
         never that a term has ended: the terms differ."""
@@ -278,6 +299,7 @@ class Node(Generic[C, R]):
         if life.failure is not None:
             raise life.failure
 
+    @at_home
     async def led(self) -> Leadership:
         """Wait until somebody is known to lead, and this node, if it is the one, knows all that was committed."""
         life = self._alive
@@ -288,6 +310,7 @@ class Node(Generic[C, R]):
             await life.watch.leadership_changed()
         raise life.failure or TransportError("the node was closed")
 
+    @at_home
     async def hand_over(self, target: str = "") -> str:
         """Give leadership to ``target``, or to whoever has the most of the log; returns who leads then.
 

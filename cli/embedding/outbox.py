@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
+from uuid import UUID
 
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.effects.policy import ActivationPolicy, RetryPolicy
@@ -12,10 +13,12 @@ from ...raft.effects.resources.python import ClaimHook
 from ...raft.effects.resources.sqlite import SqliteEffect, SqliteResource
 from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Guarantee, Resource
+from ...transport.client import id_text
 from ..payload import new_operation_id
 from .definitions import Attached, ResourceFactory, Retry
 from .effects import Definer, Effect, result_type_of
 from .handle import Handle, Submitter
+from .loops import Home, at_home
 from .runtimes import HandlerLoop, runtime_on
 
 P = TypeVar("P")
@@ -38,6 +41,7 @@ class Outbox:
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
         self._submitter: Submitter | None = None
+        self._home: Home | None = None
 
     # -- resources ----------------------------------------------------------------------------------
 
@@ -213,11 +217,13 @@ class Outbox:
 
     # -- submitting ---------------------------------------------------------------------------------
 
+    @at_home
     async def submit(
-        self, effect: Effect[P, R], payload: P, *, id: str | None = None, lane: str | None = None
+        self, effect: Effect[P, R], payload: P, *, id: str | UUID | None = None, lane: str | None = None
     ) -> Handle[R]:
         """Submit a command, on any node. It is on its way when this returns; ``handle.committed()`` says when it can
         be relied on. Without ``id`` a new one is made (UUIDv7): then a repeat is another command.
+        It may be called on any event loop, so a handler can submit the next command.
 
         Raises :class:`CommandInvalid`, and nothing was sent, for a payload that does not fit, and what the node
         raises that has ended.
@@ -226,10 +232,10 @@ class Outbox:
             raise ConfigurationError(f"{effect!r} was defined on another outbox")
         if self._submitter is None:
             raise FencepostError("the outbox has no node that runs", next_step="async with Node(..., outbox=outbox)")
-        operation_id = new_operation_id() if id is None else id
+        operation_id = new_operation_id() if id is None else id_text(id)
         command = Command(operation_id, effect.resource, effect.name, lane or "", effect.encode(payload))
         check_command(command)
-        return Handle(self._submitter, command, effect)
+        return Handle(self._submitter, command, effect, payload)
 
     # -- for the node -------------------------------------------------------------------------------
 
@@ -238,11 +244,12 @@ class Outbox:
         if self._submitter is not None:
             raise ConfigurationError("the outbox belongs to another node", next_step="make one for each node")
         self._submitter = submitter
+        self._home = Home()
 
     def release(self, submitter: Submitter) -> None:
         """It can be bound again then."""
         if self._submitter is submitter:
-            self._submitter = None
+            self._submitter = self._home = None
 
     def resources(self, cluster_id: str) -> dict[str, Resource]:
         """New ones, for one start of a node. Raises :class:`ConfigurationError`."""

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeVar
+from uuid import UUID
 
 from ...raft.core.errors import (
     CommandInvalid,
@@ -27,11 +28,12 @@ from ...raft.logs import get_logger
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
-from ...transport.client import Client
+from ...transport.client import Client, id_text
 from ..compose import ComposedNode
 from .codec import Codec
 from .connection import LocalConnection
 from .envelope import Status, decode_verdict
+from .loops import Home, at_home
 from .values import Applied
 
 _LOG = get_logger("fencepost.embedding")
@@ -56,6 +58,7 @@ class Submissions:
         self._raft = composed.loop.raft
         self._connection = connection
         self._loop = loop
+        self._home = Home()
         self._timeout_s = timeout_s
         self._tasks: set[asyncio.Task[Answer]] = set()
         self._ended: FencepostError | None = None
@@ -92,6 +95,12 @@ class Submissions:
             # Whoever holds the handle is told too, if anybody does.
             _LOG.info("submission ended without an answer", error=str(error))
 
+    @at_home
+    async def stored_payload(self, operation_id: str) -> bytes:
+        found = await self._client.call("command.get", {"id": operation_id}, leader=True, timeout_s=self._timeout_s)
+        return str(found["payload"]).encode()
+
+    @at_home
     async def submit(self, command: Command, wait: Wait, timeout_s: float | None) -> Answer:
         data = encode(command)
         tries = _Tries(
@@ -173,10 +182,11 @@ class _Tries:
         return OutcomeUnknown(f"{message}: {why}", next_step=next_step)
 
 
-def check_id(operation_id: str | None) -> str:
+def check_id(operation_id: str | UUID | None) -> str:
     """Empty for None. Raises :class:`CommandInvalid` for what is no id."""
     if operation_id is None:
         return ""
+    operation_id = id_text(operation_id)
     check_command(Command(operation_id, "-", "-", "", b""))
     return operation_id
 

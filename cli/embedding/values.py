@@ -53,7 +53,7 @@ class Leadership:
 
     def holds(self) -> bool:
         """Whether it leads in this very term still, and a quorum was heard within the lease. To be asked before each
-        action: it saves refusals, and it is the token at the resource that protects (concepts: The fencing token)."""
+        action: it saves refusals, and it is the token at the resource that protects (docs/guarantees.md)."""
         return self.leads and self._holds(self.term)
 
 

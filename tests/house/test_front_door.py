@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import inspect
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +12,8 @@ from pathlib import Path
 import pytest
 
 import fencepost
+import fencepost.testing
+from fencepost.raft.core.errors import all_errors
 
 
 @pytest.mark.parametrize("name", [name for name in fencepost.__all__ if name != "__version__"])
@@ -39,3 +43,28 @@ def test_importing_the_package_brings_in_nothing_else() -> None:
     output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     foreign = set(output.split()) & {"click", "rich", "uvloop", "msgspec", "msgpack", "asyncio", "structlog"}
     assert not foreign
+
+
+def test_every_error_that_a_public_docstring_names_is_exported():
+    classes = [getattr(fencepost, name) for name in fencepost.__all__]
+    methods = [each for cls in classes for _, each in inspect.getmembers(cls, inspect.isfunction)]
+    words = set(re.findall(r"\w+", " ".join(each.__doc__ or "" for each in classes + methods)))
+    named = words & {error.__name__ for error in all_errors().values()}
+    assert "WrongState" in named
+    assert named <= set(fencepost.__all__)
+
+
+def test_every_client_error_and_fence_error_is_exported():
+    roots = (fencepost.ClientError, fencepost.FenceError)
+    assert {error.__name__ for error in all_errors().values() if issubclass(error, roots)} <= set(fencepost.__all__)
+
+
+def test_every_class_that_the_python_guides_name_is_exported():
+    root = Path(__file__).parents[2]
+    sources = [path.read_text() for part in ("raft", "transport", "cli") for path in (root / part).rglob("*.py")]
+    classes = set(re.findall(r"^class (\w+)", "\n".join(sources), re.MULTILINE))
+    pages = [path.read_text() for path in (root / "README.md", *(root / "docs").rglob("*.md"))]
+    guides = [page for page in pages if re.search(r"from fencepost(\.testing)? import", page)]
+    named = classes & set(re.findall(r"`(?:fencepost\.)?([A-Z]\w+)[`(.]", "\n".join(guides)))
+    assert "Node" in named
+    assert named <= {*fencepost.__all__, *fencepost.testing.__all__}

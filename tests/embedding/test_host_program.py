@@ -1,0 +1,118 @@
+"""What host programs do with a node: other loops, reused machines, handlers that misbehave."""
+
+import asyncio
+import sys
+import threading
+import uuid
+
+import pytest
+from structlog.testing import capture_logs
+
+from fencepost import CommandInvalid, ConfigurationError, Node, Outbox, OutcomeUnknown, Retry
+
+from .support import Add, Counters, Embedded
+
+
+def jobs(handler):
+    outbox = Outbox()
+    outbox.handlers("jobs", guarantee="keyed", retry=Retry(max_attempts=1))
+    return outbox, outbox.effect("run", resource="jobs", payload=int)(handler)
+
+
+async def test_a_handler_uses_its_node_and_outbox_from_its_own_loop(tmp_path):
+    async def handler(context, depth):
+        await node.propose(Add("a", 1), id=uuid.UUID(int=depth))
+        if depth:
+            return await (await outbox.submit(effect, depth - 1, id=uuid.UUID(int=depth))).result()
+        entry = await anext(node.entries())
+        return [context.operation_id, entry.command.by, await node.read(threading.get_ident)]
+
+    asyncio.get_running_loop().set_debug(True)  # Raises on calls from the wrong thread.
+    outbox, effect = jobs(handler)
+    cluster = Embedded(tmp_path)
+    async with Node(cluster.settings_of("n1"), Counters(), outbox=outbox) as node:
+        result = await (await outbox.submit(effect, 2)).result()
+    assert result == [str(uuid.UUID(int=1)), 1, threading.get_ident()]
+
+
+async def test_system_exit_in_a_task_of_a_handler_ends_only_its_command(tmp_path):
+    async def leave():
+        sys.exit(3)
+
+    async def handler(context, exits):
+        return await asyncio.create_task(leave()) if exits else "alive"
+
+    outbox, effect = jobs(handler)
+    cluster = Embedded(tmp_path)
+    async with Node(cluster.settings_of("n1"), outbox=outbox):
+        with pytest.raises(OutcomeUnknown, match="SystemExit: 3"):
+            await (await outbox.submit(effect, 1)).result()
+        assert await (await outbox.submit(effect, 0)).result() == "alive"
+
+
+async def test_a_leader_that_loses_its_quorum_cancels_its_async_handlers(tmp_path):
+    entered, cancelled, effects = threading.Event(), threading.Event(), {}
+
+    async def handler(context, payload):
+        entered.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    def make():
+        outbox, effect = jobs(handler)
+        effects[outbox] = effect
+        return outbox
+
+    async with Embedded(tmp_path, "n1", "n2", make=make) as cluster:
+        outbox = cluster.outboxes[await cluster.leader()]
+        await outbox.submit(effects[outbox], 0)
+        assert await asyncio.to_thread(entered.wait, 20)
+        await cluster.stop(await cluster.follower(), hand_over=False)
+        assert await asyncio.to_thread(cancelled.wait, 20)
+
+
+async def test_an_oversized_proposal_leaves_its_neighbours_unharmed(tmp_path):
+    async with Embedded(tmp_path) as cluster:
+        proposals = [cluster.nodes["n1"].propose(Add(name, 1)) for name in ("a", "x" * (64 << 20), "a")]
+        first, large, last = await asyncio.gather(*proposals, return_exceptions=True)
+    assert isinstance(large, CommandInvalid)
+    assert {first.result, last.result} == {1, 2}
+
+
+async def test_a_reused_machine_is_reset_and_a_shared_one_refused(tmp_path):
+    cluster, machine = Embedded(tmp_path), Counters()
+    for total in (5, 10):
+        async with Node(cluster.settings_of("n1"), machine) as node:
+            assert (await node.propose(Add("a", 5))).result == total
+            with pytest.raises(ConfigurationError, match="belongs to a running node"):
+                await Node(cluster.settings_of("n1"), machine).__aenter__()
+
+
+@pytest.mark.parametrize(
+    "stubs",
+    [{"snapshot": None}, {"restore": lambda *_: None}, {"snapshot": lambda _: [], "restore": lambda *_: None}],
+)
+async def test_a_reused_machine_that_cannot_be_reset_is_refused(tmp_path, stubs):
+    cluster, machine = Embedded(tmp_path), type("Unfinished", (Counters,), stubs)()
+    async with Node(cluster.settings_of("n1"), machine) as node:
+        await node.propose(Add("a", 5))
+    with pytest.raises(ConfigurationError, match="cannot be reset"):
+        await Node(cluster.settings_of("n1"), machine).__aenter__()
+
+
+def test_async_apply_is_refused_and_a_missing_snapshot_is_a_warning(tmp_path):
+    class AsyncApply(Counters):
+        async def apply(self, index, term, command): ...
+
+    class NoSnapshot(Counters):
+        snapshot = None
+
+    settings = Embedded(tmp_path).settings_of("n1")
+    with pytest.raises(ConfigurationError, match="apply is missing or async"):
+        Node(settings, AsyncApply())
+    with capture_logs() as logs:
+        Node(settings, Counters())
+        Node(settings, NoSnapshot())
+    assert [(line["log_level"], line["missing_or_async"]) for line in logs] == [("warning", ["snapshot"])]
