@@ -11,6 +11,7 @@ from fencepost.raft.core.errors import (
     HandshakeRefused,
     IncarnationMismatch,
     InstanceChanged,
+    TransportError,
 )
 from fencepost.transport.acquaintances import Acquaintances
 from fencepost.transport.handshake import LocalNode, hello_to_peer, welcome_to_client, welcome_to_peer
@@ -101,3 +102,28 @@ def test_each_reason_has_a_code_of_its_own(changed: dict[str, object], kind: typ
             meet(known, n2(2, "bbbb")._replace(**changed), dialled=dialled)  # type: ignore[arg-type]
         assert type(caught.value) is kind
         assert caught.value.next_step
+
+
+class OpenConnection:
+    closed = False
+
+    def probe(self, alive):
+        self.answer_ping = alive
+
+
+@pytest.mark.parametrize("still_running", [False, True])
+def test_a_higher_boot_waits_until_the_earlier_process_answers_or_is_gone(still_running):
+    known, earlier = acquaintances(), OpenConnection()
+    meet(known, n2(6, "aaaa"))
+    known.admitted("n2", earlier)
+    with pytest.raises(TransportError, match="still connected"):
+        meet(known, n2(7, "bbbb"))
+    if still_running:
+        earlier.answer_ping()
+    earlier.closed = True
+    kept, refused = (n2(6, "aaaa"), n2(7, "bbbb")) if still_running else (n2(7, "bbbb"), n2(6, "aaaa"))
+    for dialled in (False, True):
+        meet(known, kept, dialled=dialled)
+        with pytest.raises(DirectoryCopied) as caught:
+            meet(known, refused, dialled=dialled)
+        assert caught.value.code == ("ALREADY_RUNNING" if still_running else "DIRECTORY_COPIED")

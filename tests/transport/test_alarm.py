@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.transport.alarm import NEVER, Alarm
+from fencepost.transport.alarm import _SLACK_S, NEVER, Alarm
 
 MS = 1_000_000
 
@@ -46,7 +46,7 @@ def test_the_earliest_wins_and_there_is_one_timer(monkeypatch: pytest.MonkeyPatc
     for at in (50 * MS, 80 * MS, 20 * MS, 20 * MS, 30 * MS):
         alarm.set(at)
         assert len(timers.pending) == 1
-    assert timers.pending[0][0] == pytest.approx(0.02)
+    assert timers.pending[0][0] == pytest.approx(0.02 + _SLACK_S)
     timers.fire()
     assert calls == [1]
     assert alarm.at_ns == NEVER
@@ -63,7 +63,7 @@ def test_what_is_set_from_within_the_callback_is_one_timer_too(monkeypatch: pyte
     alarm.set(10 * MS)
     for _ in range(5):
         timers.fire()
-        assert [delay for delay, _ in timers.pending] == [pytest.approx(0.09)]
+        assert [delay for delay, _ in timers.pending] == [pytest.approx(0.09 + _SLACK_S)]
 
 
 def test_the_past_is_now(monkeypatch: pytest.MonkeyPatch) -> None:
