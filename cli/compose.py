@@ -38,6 +38,7 @@ from ..storage.identity import DataDirectory
 from ..storage.log_store import FileLogStore
 from ..storage.recovery import Recovered, Window
 from ..storage.snapshots import FileSnapshotStore, check_log_follows
+from ..transport.address import dialable
 from ..transport.handshake import LocalNode
 from ..transport.listener import ClientListener
 from ..transport.peers import PeerTransport
@@ -298,7 +299,7 @@ class ComposedNode:
 
     def _addresses(self) -> dict[str, str]:
         """Peer addresses by node id, this node's own among them."""
-        return {**self._peers.current(), self.directory.node_id: self.configuration.node.peer}
+        return {**self._peers.current(), self.directory.node_id: dialable(self.configuration.node.peer)}
 
     def _disk(self) -> dict[str, Any]:
         found = self._log_store.status()
@@ -324,8 +325,6 @@ class ComposedNode:
         }
 
     def _leader_address(self, node_id: str) -> str:
-        if node_id == self.directory.node_id:
-            return self.configuration.node.client
         return self.transport.client_address(node_id)
 
     async def start(self) -> None:
@@ -343,7 +342,8 @@ class ComposedNode:
             created=self.directory.created,
         )
         if not self.loop.raft.configuration.members:
-            word = f"fencepost member add {self.directory.node_id} {self.configuration.node.peer}"
+            address = dialable(self.configuration.node.peer, "THIS-HOST:0")
+            word = f"fencepost member add {self.directory.node_id} {address}"
             _LOG.info("waits to be added to its cluster", next_step=word)
 
     async def drain(self) -> None:
