@@ -21,10 +21,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
-from ..raft.values import decode_text
 from .client_settings import ClientSettings, resolve
 from .output import FORMATS, Renderer, drop_stdout
-from .settings import did_you_mean, read_file_text
+from .settings import did_you_mean
 
 if TYPE_CHECKING:
     from ..transport.client import Client
@@ -365,17 +364,7 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
             loop.remove_signal_handler(number)
 
 
-# -- input ------------------------------------------------------------------------------------------
-
-
-def read_text(source: str) -> str:
-    """``-`` is stdin, ``@file`` a file, anything else the text itself. Raises UsageProblem."""
-    try:
-        if source == "-":
-            return decode_text(sys.stdin.buffer.read())
-        return read_file_text(Path(source[1:])) if source.startswith("@") else source
-    except (OSError, ValueError) as error:
-        raise UsageProblem(f"{'cannot read stdin: ' if source == '-' else ''}{error}; nothing was sent") from error
+# -- confirmation -----------------------------------------------------------------------------------
 
 
 dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")

@@ -14,13 +14,12 @@ from typing import Any
 import click
 
 from ...raft.core.errors import ConfigurationError
+from ...transport.address import is_wildcard
 from ..app import FencepostCommand, UsageProblem, current_session
 from ..output import Column
 from ..settings import parse_address, parse_name, read_file_text
 
 CLIENT_PORT_OFFSET = 100
-ANYWHERE = ("0.0.0.0", "[::]")
-"""Hosts to listen on, and none to connect to."""
 
 _RESOURCE_EXAMPLE = """
 # A resource is what commands act on. Every node needs the same definitions.
@@ -103,7 +102,7 @@ def parse_nodes(text: str) -> dict[str, str]:
             parse_name(node)
             if node in found or node == "fencepost":
                 raise ValueError("the id is taken" if node in found else "the id would name the client file")
-            if address.rpartition(":")[0] in ANYWHERE:
+            if is_wildcard(address):
                 raise ValueError("the other nodes cannot dial that; give the address at which they reach this one")
             for each in (parse_address(address), client_address(address)):
                 if each in used:

@@ -45,7 +45,7 @@ async def _events(session: Session, follow: bool, last: int, interval_s: float) 
     render = session.render
     columns = _columns(render)
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
-        answers = dict(await client.call_all("events", {}))
+        answers = await client.call_all("events", {}, discover=True)
         found = merged(answers)
         require_answer(answers)
         rows = list(found.values())[-last:] if last else []
@@ -59,7 +59,7 @@ async def _events(session: Session, follow: bool, last: int, interval_s: float) 
         _show_rows(render, columns, rows, first=True)
         while not render.closed:
             await asyncio.sleep(interval_s)
-            found = merged(dict(await client.call_all("events", {})))
+            found = merged(await client.call_all("events", {}, discover=True))
             _show_rows(render, columns, [row for key, row in found.items() if key not in seen], first=False)
             seen |= set(found)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ...transport.address import is_wildcard
 from ..app import (
     FencepostCommand,
     Session,
@@ -20,7 +21,6 @@ from ..app import (
 )
 from ..output import Column, HalfDone
 from ..settings import parse_address, parse_name
-from .cluster import ANYWHERE
 
 if TYPE_CHECKING:
     from ...transport.client import Client
@@ -148,7 +148,7 @@ def check_new_node(node: str, address: str) -> None:
         parse_address(address)
     except ValueError as error:
         raise UsageProblem(f"{error}; nothing was sent") from error
-    if address.rpartition(":")[0] in ANYWHERE:
+    if is_wildcard(address):
         raise UsageProblem(
             f"{address}: the other nodes cannot dial that; nothing was sent",
             next_step=f"give the address at which they reach {node}",

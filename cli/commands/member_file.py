@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from ...raft.core.errors import ConfigurationError
+from ...transport.address import dialable
 from ..app import FencepostCommand, UsageProblem, current_session
 from ..config import FileResourceConfiguration, NodeConfiguration, SqliteResourceConfiguration
 from ..config_file import load
@@ -58,7 +59,7 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
     listed = session.run(members_of)
     members, incarnation = listed["members"], int(listed.get("incarnation") or 1)
     known = {example.node.id: example.node.peer, **example.peers}
-    peers = {row["node"]: row["address"] or known.get(row["node"], "") for row in members}
+    peers = {row["node"]: dialable(row["address"] or "") or dialable(known.get(row["node"], "")) for row in members}
     if node in peers:
         raise UsageProblem(f"{node} is a member already; nothing was written", next_step="fencepost member list")
     for taken in (address, clients):
@@ -71,6 +72,8 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
     own = node_tables(example.cluster.id, node, address, clients, reached, join=True, incarnation=incarnation)
     text = own + shared_tables(example.source)
     write_new(out.parent, {out: text})
+    for member in sorted(peers.keys() - reached.keys()):
+        session.render.warning(f"no address of {member} is known, so {node} waits for it to connect; add it to [peers]")
     for warning in _moved(example, out):
         session.render.warning(warning)
     start = f"fencepost node start --config {shlex.quote(str(out))}"

@@ -11,7 +11,7 @@ import click
 from ...raft import values
 from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
-from ..output import Column
+from ..output import PARTLY_COMMITTED, Column
 from .command import filter_options, find_commands, get_command, list_columns
 from .request_batch import RequestBatch, Send
 
@@ -204,4 +204,6 @@ def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
         error = next((each for each in batch.errors if isinstance(each, OutcomeUnknown)), batch.errors[0])
         done = len(items) - counts["refused"] - counts["skipped"] - counts["unknown"]
         error.message = f"{done:,} of {len(items):,} requests are known to be committed; {error.message}"
+        if done:
+            error.add_note(PARTLY_COMMITTED)
         raise error

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import sys
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -77,7 +76,6 @@ def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | 
     done = force_recovery(
         data_dir,
         lambda found: _configuration(found, members),
-        now_ns=time.time_ns(),
         incarnation=incarnation or 0,
     )
     _show(session, data_dir, done, configuration, warnings, dry_run=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -75,20 +74,8 @@ async def _status(session: Session, watch: bool, interval_s: float) -> None:
 
 
 async def statuses(client: Client, timeout_s: float | None = None) -> dict[str, Any]:
-    """The status or error of each endpoint, by address; then the leader's, if it is not among the endpoints."""
-    answers = await client.call_all("status", {}, timeout_s=timeout_s)
-    bodies = [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
-    leader = _leader(bodies, answers)
-    if leader is None or any(body["node_id"] == leader["node"] for body in bodies):
-        return answers
-    address = leader["address"]
-    if address and address not in answers:
-        # The address may be valid only inside the cluster's network; the leader then stays unconfirmed.
-        with contextlib.suppress(FencepostError):
-            found = await client.call("status", {}, endpoint=address, timeout_s=timeout_s)
-            if found["cluster_id"] == bodies[0]["cluster_id"]:
-                answers[address] = found
-    return answers
+    """The status or error of each endpoint, by address; then that of each other member that answers."""
+    return await client.call_all("status", {}, timeout_s=timeout_s, discover=True)
 
 
 def show(render: Renderer, body: Mapping[str, Any]) -> None:

@@ -43,7 +43,7 @@ class Never(Exception):
 leader             a leader is confirmed
 ready              and every required resource is active on it
 node=ID:caught-up  that member is up and has the committed log
-applied=N          every reachable node has applied index N
+applied=N          every reachable endpoint has applied index N
 command=ID:done    the command has ended, with any outcome
 command=ID:STATE   the command is in that state
 
@@ -130,7 +130,7 @@ async def _ready(client: Client) -> tuple[bool, str]:
 
 
 async def _applied(client: Client, index: int) -> tuple[bool, str]:
-    body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
+    body = require_leader(await client.call_all("status", {}, timeout_s=STATUS_TIMEOUT_S))
     members = [row for row in body["nodes"] if row["reachable"] and row["part"] in (None, "learner")]
     applied = {row["node"]: row["applied"] for row in members}
     return min(applied.values()) >= index, "applied " + ", ".join(f"{node}:{at}" for node, at in applied.items())
@@ -163,7 +163,7 @@ class CaughtUp:
         if not is_responsive(members[node], within_s=elapsed_s):
             return False, f"{node} does not answer the leader"
         reached = members[node]["match_index"] or 0
-        for answer in (await client.call_all("status", {}, timeout_s=STATUS_TIMEOUT_S)).values():
+        for answer in (await statuses(client, STATUS_TIMEOUT_S)).values():
             if isinstance(answer, dict) and answer["node_id"] == node:
                 reached = min(reached, answer["applied_index"])
         return reached >= self._target, f"{node} is at index {reached}; the commit index was {self._target}"

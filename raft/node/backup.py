@@ -18,7 +18,7 @@ from ..core.entry import Snapshot
 from ..core.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ..core.snapshot import label_at
 from ..logs import get_logger
-from .calls import Reply, SlowQuery
+from .calls import Reply, SlowQuery, contained
 from .loop import RaftLoop
 from .reads import Consistency, LocalReads
 from .runner import BlockingRunner
@@ -96,7 +96,7 @@ class BackupCalls:
             raise CommandInvalid(f"part {sequence!r} of session {name} is not the next one, {session.drawn}")
         session.drawing = True
         work = partial(_draw, session.chunks, session.drawn)
-        self._runner.run(work, self._loop.guarded(partial(self._drawn, name, session, reply)))
+        self._runner.run(work, contained(reply, partial(self._drawn, name, session, reply)))
 
     def end(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``session``: it is not needed any more. One that is gone already is fine."""

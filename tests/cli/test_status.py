@@ -346,3 +346,15 @@ def test_resource_fences(cluster: FakeCluster) -> None:
     assert result.stdout.splitlines()[1].split() == ["ledger", "sqlite", "fenced", "1.7", "n2/i/1", "ACTIVE", "-"]
     _, body = run_json("resource", "fences", "--endpoints", cluster.endpoints)
     assert body["items"][0]["token"] == {"incarnation": "1", "term": "7"}
+
+
+def test_status_warns_of_clock_skew_and_a_lowered_guarantee(cluster):
+    answers = {node: each.call_status() for node, each in cluster.nodes.items()}
+    answers["n2"]["clock"] = {"skew_s": {"n1": 40 * 86_400, "n2": 0, "n3": -9}, "skewed": ["n1", "n3"], "ahead_s": 7200}
+    answers["n2"]["resources"]["ledger"] |= {"guarantee": "keyed", "guarantee_reason": "appendonly is off"}
+    assert summarise(answers)["warnings"] == [
+        "the guarantee of resource ledger is keyed: appendonly is off",
+        "clock skew: n1 is 40.0 days ahead of the majority; check its time synchronisation",
+        "clock skew: n3 is 9.0 s behind the majority; check its time synchronisation",
+        "clock skew: cluster time is 2.0 h ahead of the nodes' clocks, and never goes back",
+    ]

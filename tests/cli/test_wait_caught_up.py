@@ -1,0 +1,41 @@
+"""``wait --for node=ID:caught-up``."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from fencepost.cli.commands.wait import CaughtUp
+
+
+@dataclass
+class Nodes:
+    commit: int = 100
+    match: int = 100
+    applied: int = 100
+    heard_at: float = -0.1
+    now: float = 0
+
+    async def call(self, method, parameters, **_):
+        row = {"node": "n2", "leader": False, "connected": True, "last_contact_s": self.now - self.heard_at}
+        return {"commit_index": self.commit, "members": [{**row, "match_index": self.match}]}
+
+    async def call_all(self, method, parameters, **_):
+        return {"address": {"node_id": "n2", "applied_index": self.applied}}
+
+
+@pytest.mark.parametrize(
+    ("later", "holds"),
+    [
+        pytest.param({"commit": 150}, True, id="keeps pace under load"),
+        pytest.param({"heard_at": -0.1}, False, id="silent since the wait began"),
+        pytest.param({"match": 99}, False, id="lacks an entry"),
+        pytest.param({"applied": 99}, False, id="still applying"),
+        pytest.param({"commit": 9000, "now": 60, "heard_at": 60}, False, id="reached an outdated target"),
+    ],
+)
+async def test_a_node_must_answer_and_reach_a_recent_commit_index(later, holds):
+    nodes = Nodes()
+    probe = CaughtUp("n2", lambda: nodes.now)
+    assert not (await probe(nodes))[0]
+    nodes = Nodes(**{"now": 1, "heard_at": 1, **later})
+    assert (await probe(nodes))[0] is holds
