@@ -1,4 +1,4 @@
-"""``fencepost explain``: a paragraph about each error code."""
+"""``fencepost explain``: the cause and remedy of each error code."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..settings import did_you_mean
     cls=FencepostCommand,
     examples=("fencepost explain OUTCOME_UNKNOWN", "fencepost explain"),
     short_help="What an error code means, and what to do.",
-    help="What an error code means, whether anything was committed, and what to do. Without CODE: all of them.",
+    help="What an error code means, whether anything was committed, and what to do. Without CODE, list all codes.",
 )
 @click.argument("code", required=False)
 def explain(code: str | None) -> None:
@@ -34,7 +34,8 @@ def explain(code: str | None) -> None:
     if render.format == "table":
         render.line(f"{render.style(found['code'], '1')}: {found['title']}")
         render.line(f"outcome {found['outcome']}, exit code {found['exit_code']}")
-        render.line("")
-        render.line("\n".join(textwrap.wrap(found["text"], 96)))
+        for paragraph in found["text"].split("\n\n"):
+            render.line("")
+            render.line(textwrap.fill(paragraph, 96, break_on_hyphens=False))
         return
     render.show("Explanation", found, [Column.of(key) for key in found])

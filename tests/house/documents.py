@@ -3,6 +3,7 @@
 A fenced block names its language. Before it may stand a comment that says how to take it:
 
 - ``<!-- file: n1.toml -->``: the block is written to that file in the page's scratch folder.
+- ``<!-- example: kv -->``: the files of examples/kv are copied to the scratch folder.
 - ``<!-- exits: 4 -->``: the last command of the console block ends with this status, not with 0.
 - ``<!-- not executed: why -->``: the block is not run, and the page says why.
 """
@@ -19,7 +20,7 @@ RUN = frozenset({"console", "python"})
 SHOWN = frozenset({"text", "toml", "json", "jsonl", "sql", "makefile", "mermaid"})
 
 _FENCE = re.compile(r"^(?P<mark>`{3,})(?P<language>[\w-]*)\s*$")
-_COMMENT = re.compile(r"^<!--\s*(?P<key>file|exits|not executed):\s*(?P<value>.*?)\s*-->$")
+_COMMENT = re.compile(r"^<!--\s*(?P<key>file|example|exits|not executed):\s*(?P<value>.*?)\s*-->$")
 
 
 class Block(NamedTuple):
@@ -28,6 +29,7 @@ class Block(NamedTuple):
     language: str
     text: str
     file: str
+    example: str
     exits: int
     not_executed: str
     """The reason; empty when the block is executed or is not of a kind that is."""
@@ -70,6 +72,7 @@ def _block(page: str, line: int, language: str, body: list[str], directives: dic
         language=language,
         text="".join(f"{row}\n" for row in body),
         file=directives.get("file", ""),
+        example=directives.get("example", ""),
         exits=int(directives.get("exits", "0")),
         not_executed=directives.get("not executed", ""),
     )

@@ -1,65 +1,53 @@
-"""What the reference page says and no single place of the program knows. `test_reference.py` holds it to the source."""
+"""The hand-written parts of docs/reference/. `test_reference.py` checks them against the source."""
 
 from __future__ import annotations
 
-HEAD = """\
-# Reference
-
-Made by `python -m tests.house.reference` from the program itself; change it there. For what the words
-mean, read [concepts](concepts.md).
-
-[Commands](#commands) · [node configuration](#node-configuration) · [client settings](#client-settings) ·
-[exit codes](#exit-codes) · [error codes](#error-codes) · [JSON](#json) · [limits](#limits) ·
-[Python names](#python-names)
-"""
-
 CONFIGURATION = """\
-TOML, one file for each node; `fencepost cluster init` writes them and `fencepost node check-config`
-checks one. Durations and sizes carry their unit (`"150ms"`, `"64MiB"`). Relative paths count from the
-file. An unknown key is an error. A setting of the plain sections comes from `--set section.key=value`,
-else from the environment (`FENCEPOST_SECTION_KEY`), else from the file, else from the default.
+Each node has a TOML file. `fencepost cluster init` writes it and `fencepost node check-config` validates it.
+Durations and sizes include their unit (`"150ms"`, `"64MiB"`), paths are relative to the file, and unknown keys are
+errors. Outside `[peers]` and `[resources]`, `--set section.key=value` overrides the environment
+(`FENCEPOST_SECTION_KEY`), which overrides the file.
 """
 
 PEERS = """\
-One line for each of the other nodes: `ID = "host:port"`, the address that is `peer` in that node's file.
+One `ID = "host:port"` line for each other node, giving its peer address.
 """
 
 PROXY = """\
-The file of [`fencepost proxy`](resources.md#a-proxy-in-front-of-an-api). Its other tables, if any, are not looked at.
+Read by [`fencepost proxy`](../resources/proxy.md), which ignores the file's other tables.
 """
 
 CLIENT = """\
-From the flag, else the environment (`FENCEPOST_ENDPOINTS`, …), else the context, else the client file,
-else the default. The client file is `fencepost.toml` in the working folder, else `fencepost/config.toml`
-in the user's configuration folder: a table `[client]` with these keys, and tables `[contexts.NAME]` with
-the same, chosen by `--context NAME`. `--context FILE` names another file.
+In order of precedence: flag, environment (such as `FENCEPOST_ENDPOINTS`), context, client file, default.
+The client file is `fencepost.toml` in the working directory, or else `fencepost/config.toml` in the user's
+configuration directory. These keys go under `[client]`, or under `[contexts.NAME]` for use with `--context NAME`.
+`--context FILE` selects another file.
 """
 
 OUTCOMES = """\
-`fencepost explain CODE` prints the same. The outcome says whether the operation happened: *refused*, no,
-and asking again as it stands will not help; *retry*, not now, the same operation id may be tried again;
-*unknown*, it may have, and only the same operation id is safe.
+`fencepost explain CODE` prints these entries. The [outcome](../lifecycle.md#submitting) says whether the operation
+may have happened.
 """
 
 JSON = """\
-`-o json` prints one document, `-o jsonl` one a line, lists as their rows. Every document begins with
-`"apiVersion": "fencepost/v1"` and its `kind`. Fields may be added; those there keep their meaning. Tokens
-are `{"incarnation": "1", "term": "7"}`, decimal texts, because both numbers have 64 bits; times are whole
-nanoseconds since 1970 and end in `_ns`. Errors, notices and progress go to stderr, one document a line.
+`-o json` prints one document; `-o jsonl` prints one per line, with lists split into rows. Each has
+`"apiVersion": "fencepost/v1"` and a `kind`. Later versions may add fields but keep the existing ones. Tokens are
+`{"incarnation": "1", "term": "7"}`, as strings because both are 64-bit. Timestamps end in `_ns` and count nanoseconds
+since 1970. Errors, notices and progress go to stderr, one document per line.
 """
 
 EXIT_CODES = {
-    0: "done",
-    1: "a bug, a node that ended because its disk failed or filled up, or a history whose verdict is unknown",
-    2: "usage or configuration",
-    3: "no endpoint reachable",
-    4: "no leader or no majority; nothing was committed",
-    5: "outcome unknown; the id and the command to follow it up are printed",
-    6: "the operation id stands for another command, or that change of members leads nowhere",
-    7: "not found",
-    8: "a check failed, a history is illegal, a command failed, or a fence refused",
-    130: "ended by SIGINT",
-    143: "ended by SIGTERM; a running node ends with 0 instead",
+    0: "Success",
+    1: "A bug, a failed or full disk, an unavailable resource, or an undecided history",
+    2: "Invalid usage or configuration",
+    3: "No endpoint is reachable",
+    4: "No leader or no majority; nothing was committed",
+    5: "The outcome is unknown",
+    6: "A conflict, such as a reused operation id or a command in the wrong state",
+    7: "Not found",
+    8: "A failed check or command, damaged data, or a rejection by a fence",
+    130: "Interrupted by SIGINT",
+    143: "Terminated by SIGTERM; a running node exits with 0 instead",
 }
 
 KINDS: dict[str, tuple[str, str]] = {
@@ -72,10 +60,10 @@ KINDS: dict[str, tuple[str, str]] = {
     "Submission": ("`submit`", "id, resource, effect, lane, wait, state, replayed, index, term, result, error"),
     "BulkSummary": (
         "`submit --bulk`",
-        "`lines`, `submitted`, a number for each fate, `conflicts`, `resumed`, `stopped`, `problems`, "
-        "`reroutes` (answers from another node than before), `longest_reroute_s`",
+        "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `stopped`, `problems`, "
+        "`reroutes` (switches between nodes), `longest_reroute_s`",
     ),
-    "BulkProgress": ("`submit --bulk`, stderr", "`ended`, `total`, a number for each fate"),
+    "BulkProgress": ("`submit --bulk`, stderr", "`ended`, `total`, a count per outcome"),
     "OperationId": ("`submit`, stderr", "`id`, before anything is sent"),
     "Command": ("`command show`", "the command, its `payload`, `waiting_reason`, and with `--history` its `history`"),
     "CommandList": ("`command list`", "`items`, `next_after_index`"),
@@ -83,7 +71,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "CommandStep": ("`command watch`", "one step: index, time_ns, state, attempt, token, note"),
     "CommandDecision": (
         "`command cancel`, `redrive`, `resolve`, `discard`",
-        "`id`, `did`, `definite` (false where it is only asked for), `state`, `attempt`, `error`",
+        "`id`, `did`, `definite` (false if only requested), `state`, `attempt`, `error`",
     ),
     "ResourceList": (
         "`resource list`",
@@ -122,7 +110,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "MemberConfig": ("`member config`", "`node`, `file`, `next`"),
     "LeadershipChange": (
         "`cluster transfer-leader`, `step-down`",
-        "`leader`, `term`, `previous_leader`, `drained` (null where nothing was), `seconds`",
+        "`leader`, `term`, `previous_leader`, `drained` (null if nothing was running), `seconds`",
     ),
     "ClusterRecover": (
         "`cluster recover`",
@@ -155,7 +143,7 @@ KINDS: dict[str, tuple[str, str]] = {
     ),
     "EntryList": ("`log tail`", "`items`"),
     "ClusterInit": ("`cluster init`", "`cluster_id`, `files`, `next`"),
-    "NodeConfiguration": ("`node check-config`", "what the node would run with"),
+    "NodeConfiguration": ("`node check-config`", "the effective settings"),
     "Explanation": ("`explain CODE`", "code, title, outcome, exit_code, text"),
     "ExplanationList": ("`explain`", "`items`"),
     "HistoryVerdict": (
@@ -176,109 +164,80 @@ KINDS: dict[str, tuple[str, str]] = {
     "Warning": ("any command, stderr", "`message`"),
 }
 
-_REFUSED = "COMMAND_INVALID"
-_BUSY = "BUSY"
-
-_RETENTION = "(`Retention`); then the oldest are forgotten"
-
-LIMITS: dict[str, list[tuple[str, str]]] = {
-    "A command": [
-        ("raft.outbox.codec:PAYLOAD_BYTES_MAX", f"payload; beyond it {_REFUSED}"),
-        ("raft.outbox.codec:OPERATION_ID_BYTES_MAX", f"operation id, in UTF-8; {_REFUSED}"),
-        ("raft.outbox.codec:NAME_BYTES_MAX", f"name of a resource or effect; {_REFUSED}"),
-        ("raft.outbox.codec:LANE_BYTES_MAX", f"lane; {_REFUSED}"),
+LIMITS = {
+    "Commands": [
+        ("raft.outbox.codec:PAYLOAD_BYTES_MAX", "Payload", "COMMAND_INVALID"),
+        ("raft.outbox.codec:OPERATION_ID_BYTES_MAX", "Operation id, in UTF-8", "COMMAND_INVALID"),
+        ("raft.outbox.codec:NAME_BYTES_MAX", "Resource or effect name", "COMMAND_INVALID"),
+        ("raft.outbox.codec:LANE_BYTES_MAX", "Lane", "COMMAND_INVALID"),
         (
             "raft.effects.resources.outcomes:RESULT_BYTES_MAX",
-            "result of a SQLite or PostgreSQL effect; the command fails, nothing is applied. "
-            "Of a Redis effect: not kept, the effect stands",
+            "SQL or Redis result",
+            "SQL: the command fails. Redis: applied, result dropped",
         ),
-        ("raft.effects.resources.python:RESULT_BYTES_MAX", "result of a Python handler; not kept, the effect stands"),
-        ("raft.effects.policy:ERROR_CHARACTERS_MAX", "characters of an error kept for each attempt"),
-        ("raft.outbox.bookkeeping:HISTORY_ROWS_MAX", "steps kept in the history of one command"),
-        ("raft.effects.policy:RetryPolicy.lost_max", "attempts whose leader went away; then the command is in doubt"),
+        ("raft.effects.resources.python:RESULT_BYTES_MAX", "Handler result", "Applied, result dropped"),
+        ("raft.effects.policy:ERROR_CHARACTERS_MAX", "Characters in an attempt's error", "Truncated"),
+        ("raft.outbox.bookkeeping:HISTORY_ROWS_MAX", "History rows kept per command", ""),
+        ("raft.effects.policy:RetryPolicy.lost_max", "Attempts lost with their leader", "In doubt"),
     ],
-    "A leader": [
-        ("raft.node.service:PENDING_MAX", f"commands without an outcome; {_BUSY}"),
-        ("raft.core.options:Options.uncommitted_bytes_max", f"appended and not yet committed; {_BUSY}"),
-        (
-            "raft.core.options:Options.append_bytes_max",
-            "entries in one message to a follower; one larger entry goes alone",
-        ),
-        ("raft.core.log:ENTRIES_PER_MESSAGE_MAX", "entries in one such message, however short"),
-        ("raft.core.options:Options.in_flight_max", "such messages on their way to one follower"),
-        (
-            "raft.effects.policy:DispatchPolicy.slow_start",
-            "attempts in a batch after an activation; doubled as they succeed",
-        ),
-        ("raft.effects.batch:OUTCOME_BYTES_MAX", "results in one entry; one larger result goes alone"),
-        ("raft.node.digests:POINT_ENTRIES", "entries from one comparison of the nodes' states to the next"),
-        ("raft.outbox.state:EVENTS_KEPT", "elections and activations that are remembered, each"),
+    "The leader": [
+        ("raft.node.service:PENDING_MAX", "Unfinished commands", "BUSY"),
+        ("raft.core.options:Options.uncommitted_bytes_max", "Uncommitted entries", "BUSY"),
+        ("raft.core.options:Options.append_bytes_max", "Size of an append message", "A larger entry is sent alone"),
+        ("raft.core.log:ENTRIES_PER_MESSAGE_MAX", "Entries per append message", "Split"),
+        ("raft.core.options:Options.in_flight_max", "Append messages in flight per follower", "The leader waits"),
+        ("raft.effects.batch:OUTCOME_BYTES_MAX", "Results in one entry", "A larger result is sent alone"),
+        ("raft.node.digests:POINT_ENTRIES", "Entries between state comparisons", ""),
+        ("raft.outbox.state:EVENTS_KEPT", "Elections and activations kept, each", "Oldest dropped"),
     ],
     "The client port": [
-        (
-            "transport.listener:CONNECTIONS_MAX",
-            "connections (`limits.client_connections`); the oldest without a handshake goes",
-        ),
-        ("transport.listener:UNANSWERED_MAX", f"requests of one connection without an answer; {_BUSY}"),
-        (
-            "transport.listener:UNREAD_BYTES_MAX",
-            "answers that a client does not read (`limits.client_buffer`); it is closed",
-        ),
-        ("transport.framing:HANDSHAKE_BODY_BYTES_MAX", "a frame before the handshake; the connection is closed"),
-        ("transport.framing:BODY_BYTES_MAX", "a frame after it; the connection is closed"),
+        ("transport.listener:UNANSWERED_MAX", "Unanswered requests per connection", "BUSY"),
+        ("transport.framing:HANDSHAKE_BODY_BYTES_MAX", "Frame before the handshake", "Disconnected"),
+        ("transport.framing:BODY_BYTES_MAX", "Frame after the handshake", "Disconnected"),
     ],
     "The HTTP port": [
-        ("transport.http_server:CONNECTIONS_MAX", "connections; one that is idle goes"),
-        ("transport.http_server:HEAD_BYTES_MAX", "request line and headers; answered 431, and the connection closed"),
-        ("transport.http_server:HEADERS_MAX", "headers of a request; the same"),
-        ("transport.http_server:REQUEST_TIMEOUT_S", "seconds for a request to arrive, and an answer to be read"),
-        ("transport.http_server:IDLE_TIMEOUT_S", "seconds between two requests of a connection"),
+        ("transport.http_server:CONNECTIONS_MAX", "Connections", "An idle one is closed"),
+        ("transport.http_server:HEAD_BYTES_MAX", "Request line and headers", "431"),
+        ("transport.http_server:HEADERS_MAX", "Number of headers", "431"),
+        ("transport.http_server:REQUEST_TIMEOUT_S", "Sending a request or reading a response", "Disconnected"),
+        ("transport.http_server:IDLE_TIMEOUT_S", "Idle time", "Disconnected"),
     ],
-    "Between nodes": [
-        ("transport.peer_link:PeerLimits.connections_max", "connections on the peer port, handshakes included"),
-        (
-            "transport.peer_link:PeerLimits.queue_bytes_max",
-            "waiting for one peer; then all of it is dropped and sent anew",
-        ),
-        ("transport.peer_link:PeerLimits.queue_count_max", "messages waiting for one peer; likewise"),
-        ("transport.codec:CHUNK_BYTES_MAX", "of a snapshot in one message (`snapshots.chunk` is at most that)"),
-        ("transport.peer_link:PeerLimits.connect_timeout_s", "to resolve, connect and shake hands"),
-        ("transport.peer_link:PeerLimits.ping_s", "between looks at a silent link"),
-        ("transport.peer_link:PeerLimits.missed_pings_max", "such looks in a row without a byte; the link is closed"),
-        ("transport.peer_link:PeerLimits.backoff_most_s", "longest pause before dialling again"),
+    "The peer port": [
+        ("transport.peer_link:PeerLimits.connections_max", "Connections, including handshakes", ""),
+        ("transport.peer_link:PeerLimits.queue_bytes_max", "Data queued per peer", "Dropped and resent"),
+        ("transport.peer_link:PeerLimits.queue_count_max", "Messages queued per peer", "Dropped and resent"),
+        ("transport.codec:CHUNK_BYTES_MAX", "Largest `snapshots.chunk`", "CONFIG_INVALID"),
+        ("transport.peer_link:PeerLimits.connect_timeout_s", "Connecting, including the handshake", "Retried"),
+        ("transport.peer_link:PeerLimits.ping_s", "Silence on a link", "Pinged"),
+        ("transport.peer_link:PeerLimits.missed_pings_max", "Consecutive missed pings", "Disconnected"),
+        ("transport.peer_link:PeerLimits.backoff_most_s", "Delay before reconnecting", ""),
     ],
-    "The disk": [
-        ("storage.segments:DEFAULT_SEGMENT_BYTES", "log file, then the next is begun (`storage.segment`)"),
-        ("storage.segments:AHEAD_BYTES", "written ahead of the log's end"),
-        ("storage.reserve:RESERVE_BYTES", "held by every data directory, and given up when the disk is full"),
-        ("storage.room:DEFAULT_LOW_BYTES", "free on its disk; with less a node warns (`storage.low_space`)"),
-        ("storage.log_store:DRAIN_BYTES", "gathered for one record and one sync, and one write more"),
-        ("storage.records:MAX_BODY_BYTES", "one record"),
-        ("storage.log_store:SEAL_AFTER_S", "quiet, then the log is sealed"),
+    "Storage": [
+        ("storage.segments:AHEAD_BYTES", "Space written ahead of the log", ""),
+        ("storage.reserve:RESERVE_BYTES", "Reserve for a full disk", "STORAGE_FULL"),
+        ("storage.log_store:DRAIN_BYTES", "Writes gathered for one sync", "A new record starts"),
+        ("storage.records:MAX_BODY_BYTES", "One record", ""),
+        ("storage.log_store:SEAL_AFTER_S", "Time without writes", "The log is sealed"),
     ],
-    "Stopping, and resources": [
-        ("cli.compose:DRAIN_TIMEOUT_S", "for effects under way, at SIGTERM"),
-        ("cli.compose:CLOSE_TIMEOUT_S", "for each part that is closed after that"),
-        ("raft.effects.tenure:ANSWER_TIMEOUT_S", "for a resource to answer a claim"),
-        ("raft.effects.tenure:CLAIM_RETRY_MAX_S", "longest pause between claims of a resource out of reach"),
-        ("raft.effects.resources.sqlite_tables:REFUSALS_KEPT", "refused writes that a SQLite resource remembers"),
+    "Shutdown and resources": [
+        ("cli.compose:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
+        ("cli.compose:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
+        ("raft.effects.tenure:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
+        ("raft.effects.tenure:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
+        ("raft.effects.resources.sqlite_tables:REFUSALS_KEPT", "Rejected writes kept in SQLite", "Oldest dropped"),
     ],
-    "An embedded node": [
-        ("cli.embedding.node:TIMEOUT_S", "for a proposal, a submission or a read that names no other time"),
-        ("cli.embedding.envelope:Retention.ids", f"ids of proposals remembered {_RETENTION}"),
-        ("cli.embedding.envelope:Retention.result_bytes", f"of their results {_RETENTION}"),
-        ("cli.embedding.envelope:Retention.seconds", f"seconds for which they are remembered {_RETENTION}"),
-        ("cli.embedding.machine:RESULT_BYTES_MAX", "result of a command; not kept, the command stands"),
-        ("cli.embedding.definitions:HANDLER_TIMEOUT_S", "for one call of a handler that names no other time"),
+    "Embedded nodes": [
+        ("cli.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),
+        ("cli.embedding.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
+        ("cli.embedding.envelope:Retention.ids", "Default `Retention.ids`", "Oldest ids forgotten"),
+        ("cli.embedding.envelope:Retention.result_bytes", "Default `Retention.result_bytes`", "Oldest ids forgotten"),
+        ("cli.embedding.envelope:Retention.seconds", "Default `Retention.seconds`", "Oldest ids forgotten"),
+        ("cli.embedding.machine:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
     ],
-    "The command line": [
-        ("transport.client_endpoints:ENDPOINTS_MAX", "endpoints of one client"),
-        ("cli.bulk.run:PROBLEMS_MAX", "problems that a bulk summary lists"),
-        ("jepsen.checkers.history_file:PROBLEMS_SHOWN", "problems that are listed of a file that is no history"),
-        (
-            "jepsen.checkers.linearizability:STEPS_MAX",
-            "steps of a search at one key (`--steps`); then the verdict is unknown",
-        ),
+    "Clients and the command line": [
+        ("transport.client_endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),
+        ("cli.bulk.run:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),
+        ("jepsen.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],
 }
-"""By heading: where the limit stands, and of what it is one."""
+"""By heading: where the constant is defined, what it limits, and what happens beyond it."""

@@ -18,10 +18,15 @@ from typing import Any
 
 import pytest
 
+from ..cli.running import run
 from .documents import RUN, SHOWN, Block, Command, blocks, commands, matches
 from .tree import ROOT
 
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = sorted(
+    page
+    for pattern in ("*.md", "docs/**/*.md", "examples/*.md", "jepsen/*.md", "tests/*.md")
+    for page in ROOT.glob(pattern)
+)
 PAGE_TIMEOUT_S = 120
 
 _ADDRESS = re.compile(r"127\.0\.0\.1:(\d+)")
@@ -52,12 +57,39 @@ def test_every_block_has_a_language_and_every_omission_a_reason(page: Path) -> N
                 json.loads(line)
 
 
+def prose(page: Path) -> str:
+    return re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
+
+
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.+)$", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 @pytest.mark.parametrize("page", PAGES, ids=page_id)
 def test_links_lead_somewhere(page: Path) -> None:
-    text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
-    for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", text):
-        if "://" not in target and not target.startswith("mailto:"):
-            assert (page.parent / target).exists(), f"{page_id(page)} links to {target}"
+    for target, anchor in re.findall(r"\]\(([^)#\s:]*)(?:#([^)]*))?\)", prose(page)):
+        place = page.parent / target if target else page
+        assert place.exists(), f"{page_id(page)} links to {target}"
+        assert not anchor or anchor in anchors(place), f"{page_id(page)} links to {target}#{anchor}"
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgres", "redis", "s3", "http", "file", "python"])
+def test_the_sample_configuration_of_a_resource_is_valid(kind: str, tmp_path: Path) -> None:
+    sample = next(blocks(ROOT / "docs" / "resources" / f"{kind}.md", ROOT))
+    (tmp_path / "sample.toml").write_text(sample.text)
+    options = ["--nodes", "n1=127.0.0.1:7001", "--out", str(tmp_path), "--resources", str(tmp_path / "sample.toml")]
+    result = run("cluster", "init", *options)
+    assert result.exit_code == 0, result.stderr
+
+
+def with_examples(found: Iterator[Block]) -> Iterator[Block]:
+    """Insert a file block for each file of the examples that blocks ask for."""
+    for block in found:
+        if block.example:
+            for path in sorted((ROOT / "examples" / block.example).glob("*.*")):
+                yield block._replace(file=path.name, text=path.read_text(encoding="utf-8"))
+        yield block
 
 
 class Script:
@@ -66,7 +98,7 @@ class Script:
     def __init__(self, page: Path, scratch: Path) -> None:
         self.scratch = scratch
         self.commands: list[tuple[str, Command]] = []
-        found = list(blocks(page, ROOT))
+        found = list(with_examples(blocks(page, ROOT)))
         # Two pages, or two people on one machine, may not fight for a port that a page names. All are
         # moved by one distance, because `cluster init` takes client ports 100 above peer ports.
         named = {int(port) for block in found for port in _ADDRESS.findall(block.text)}
@@ -169,12 +201,11 @@ def free_distance(ports: set[int]) -> int:
     raise AssertionError(f"no room to move {sorted(ports)} to")
 
 
-LONG = {"docs/disaster.md", "docs/operations.md"}
-"""They start clusters again and again."""
-
-
 def _page(page: Path) -> Any:
-    return pytest.param(page, marks=[pytest.mark.endure] if page_id(page) in LONG else [])
+    """Pages that start nodes are slow, so only the two that every reader tries run in the quick suite."""
+    starts_nodes = any(re.search(r" &$", block.text, re.MULTILINE) for block in blocks(page, ROOT))
+    slow = starts_nodes and page_id(page) not in {"README.md", "docs/quickstart.md"}
+    return pytest.param(page, marks=[pytest.mark.endure] if slow else [])
 
 
 @pytest.mark.servers
@@ -221,9 +252,7 @@ $ false
 
 
 def written(tmp_path: Path, text: str) -> Path:
-    page = ROOT / "docs" / "index.md"  # any page: only its name is used
-    copy = tmp_path / "docs" / page.name
-    copy.parent.mkdir()
+    copy = tmp_path / "page.md"
     copy.write_text(text)
     return copy
 

@@ -1,30 +1,28 @@
-"""docs/reference.md is what the program would say of itself now, and operations.md has a place for each code."""
+"""docs/reference/ is up to date and complete."""
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import pytest
 
-from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.main import fencepost as root
 
 from . import facts, reference
-from .tree import ROOT
 
 
-def test_the_page_is_the_one_that_would_be_made() -> None:
-    assert reference.PAGE.read_text(encoding="utf-8") == reference.page(), (
-        "docs/reference.md lags behind: python -m tests.house.reference"
-    )
+def test_the_pages_are_up_to_date() -> None:
+    written = {page.name: page.read_text(encoding="utf-8") for page in reference.FOLDER.iterdir()}
+    assert written == reference.pages(), "run: python -m tests.house.reference"
 
 
-def test_a_changed_setting_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = reference.page()
+def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "12,345" not in reference.pages()["limits.md"]
     monkeypatch.setattr("fencepost.raft.node.service.PENDING_MAX", 12_345)
-    assert "12,345" not in before
-    assert "12,345" in reference.page()
+    assert "12,345" in reference.pages()["limits.md"]
+
+
+def test_a_setting_that_kinds_share_is_listed_once() -> None:
+    page = reference.pages()["configuration.md"]
+    assert page.count("| `on_dead` |") == page.count("| `url_env` |") == 1
 
 
 def test_every_json_kind_is_described_and_no_other() -> None:
@@ -33,29 +31,7 @@ def test_every_json_kind_is_described_and_no_other() -> None:
 
 
 def test_every_command_is_there() -> None:
-    page = reference.page()
+    page = reference.pages()["cli.md"]
     paths = [path for path, _ in reference.commands(root)]
     assert len(paths) > 10
-    assert [path for path in paths if f"### {path}\n" not in page] == []
-
-
-def test_every_code_has_a_place_in_the_runbook() -> None:
-    page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
-    assert sorted(re.findall(r"^### ([A-Z_]+)$", page, re.MULTILINE)) == sorted(EXPLANATIONS)
-
-
-def anchors(page: Path) -> set[str]:
-    """The anchors of a page's headings, as they are made where pages are shown."""
-    text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
-    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-@pytest.mark.parametrize(
-    "page", [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))], ids=lambda page: page.name
-)
-def test_links_into_a_page_lead_to_a_heading(page: Path) -> None:
-    for target, anchor in re.findall(r"\]\(([^)#\s]*)#([^)\s]+)\)", page.read_text(encoding="utf-8")):
-        if "://" not in target:
-            place = (page.parent / target).resolve() if target else page
-            assert anchor in anchors(place), f"{page.name} links to {target}#{anchor}"
+    assert [path for path in paths if f"## {path}\n" not in page] == []

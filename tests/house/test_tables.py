@@ -1,4 +1,4 @@
-"""docs/scenarios.md and docs/requirements.md: complete, and every test they name exists."""
+"""tests/scenarios.md and tests/requirements.md: complete, and every test they name exists."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _TEST = re.compile(r"tests/[\w./-]+\.py(?:::\w+){0,2}")
 def rows(page: str) -> list[list[str]]:
     """The body rows of every table of a page, cells stripped."""
     found = []
-    for line in (ROOT / "docs" / page).read_text(encoding="utf-8").splitlines():
+    for line in (ROOT / "tests" / page).read_text(encoding="utf-8").splitlines():
         if line.startswith("|") and not re.fullmatch(r"[|\s:-]+", line):
             found.append([cell.strip() for cell in line.strip("|").split("|")])
     return [row for row in found if row[0] not in {"id", "no."}]
