@@ -3,7 +3,7 @@
 #   make demo      the first five minutes: three processes, a frozen leader, a refused late write
 #   make test      the test suite
 #   make verify    style, types, import directions; writes nothing
-#   make fix       mends the style that can be mended by a program; makes docs/reference.md anew
+#   make fix       mends the style that can be mended by a program; regenerates docs/reference/
 #   make prove     whole clusters under faults, a thousand seeds and every planted fault; build/prove.json
 #   make endure    the long tests: kills and damage with real processes and files, many seeds
 #   make outbox    100,000 commands over three nodes that are killed and frozen, ten minutes; build/outbox.json

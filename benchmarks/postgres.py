@@ -29,7 +29,7 @@ def _programs() -> Path | None:
 def missing() -> list[str]:
     """What has to be installed before PostgreSQL can be measured: one command a line."""
     lacking = [] if _programs() else ["apt-get install --no-install-recommends postgresql"]
-    return lacking if find_spec("asyncpg") else [*lacking, "pip install 'fencepost[postgres]'"]
+    return lacking if find_spec("asyncpg") else [*lacking, "pip install '/path/to/fencepost[postgres]'"]
 
 
 def _command(words: list[str]) -> list[str]:

@@ -41,7 +41,7 @@ def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
 
 LOST_NODE = (
     "edit and delete nothing; put the intact directory back if there is one. Otherwise this node is lost: "
-    "the others go on while a majority of them is up; docs/operations.md, 'When something is lost'"
+    "the others go on while a majority of them is up; fencepost explain STORAGE_CORRUPT"
 )
 """Not to be mended by hand: a wiped member must not vote under its old name (S21)."""
 

@@ -168,8 +168,7 @@ class DataDirectory:
             raise DirectoryMismatch(
                 f"node {node_id} has been known as instance {known} and now comes as {instance_id}: "
                 "its data directory was wiped or replaced",
-                next_step=f"put back the data directory that {node_id} had; "
-                "docs/operations.md, 'When something is lost'",
+                next_step=f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED",
             )
         instances = {**self._instances, node_id: instance_id}
         self.reserve.spend(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))

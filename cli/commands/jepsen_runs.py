@@ -105,7 +105,7 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
     examples=("fencepost jepsen replay 7", "fencepost jepsen replay 7 --faults 0,2 --safety 4.5 --quiet-for 0 -v"),
     short_help="Live the life of one seed again.",
     help="Live the life of one seed again, exactly as it was, or a part of it: only some of its faults, for a shorter "
-    "time. With -v the plan and the last events are told on stderr; docs/proof.md says how to read a line.\n\n"
+    "time. With -v the plan and the last events are told on stderr; jepsen/README.md explains the format.\n\n"
     "Exit code 8 if anything was violated.",
 )
 @click.argument("seed", metavar="SEED", type=click.IntRange(0))

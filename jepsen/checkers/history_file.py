@@ -1,4 +1,4 @@
-"""Histories as files: one operation a line, as a JSON object (proof.md, Checking histories).
+"""Histories as files: one operation a line, as a JSON object (jepsen/README.md, Checking histories).
 
 The fields of an operation are ``process``, ``op``, ``key``, ``value``, ``out``, ``invoke``, ``return``,
 ``status``, ``position``; a cas has ``from`` and ``to``, an apply ``token`` and ``idem``, in place of

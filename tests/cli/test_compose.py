@@ -205,7 +205,7 @@ async def test_a_leader_that_is_stopped_has_handed_over_before_it_goes_s58(tmp_p
 
 
 async def test_a_node_first_started_with_other_voters_is_kept_out_until_it_is_made_anew(tmp_path: Path) -> None:
-    """What the runbook says of BOOTSTRAP_MISMATCH: its file is corrected, its directory removed, its id kept."""
+    """The remedy for BOOTSTRAP_MISMATCH: its file is corrected, its directory removed, its id kept."""
     names = ("n1", "n2", "n3")
     async with Composed(tmp_path, *names, "n4") as cluster:
         cluster.write("n1", names)

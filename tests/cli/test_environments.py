@@ -24,7 +24,12 @@ RESOURCES = LEDGER.replace("path =", 'schema = "@schema.sql"\npath =')
 def test_every_file_is_read_as_the_editor_saved_it(tmp_path, monkeypatch, encoding, newline):
     monkeypatch.chdir(tmp_path)
     client = '[client]\nendpoints = ["127.0.0.1:9"]\n'
-    for name, text in {"n.toml": GOOD + RESOURCES, "r.toml": RESOURCES, "schema.sql": SCHEMA, "{c}.toml": client}.items():
+    for name, text in {
+        "n.toml": GOOD + RESOURCES,
+        "r.toml": RESOURCES,
+        "schema.sql": SCHEMA,
+        "{c}.toml": client,
+    }.items():
         (tmp_path / name).write_text(text, encoding=encoding, newline=newline)
     assert run("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", ".", "--resources", "r.toml").exit_code == 0
     for name in ("n.toml", "n1.toml"):

@@ -32,7 +32,7 @@ def signs() -> list[tuple[int, str]]:
 
 def unlisted() -> list[str]:
     """Scenarios that a test names while the table still says that there is no test."""
-    table = (ROOT / "docs" / "scenarios.md").read_text(encoding="utf-8")
+    table = (ROOT / "tests" / "scenarios.md").read_text(encoding="utf-8")
     untested = set(re.findall(r"^\| (S\d\d) \|.*\| not yet \|$", table, re.MULTILINE))
     found = []
     for path in files_of_the_tests():
@@ -46,4 +46,4 @@ if __name__ == "__main__":
     for _, sign in signs():
         print(f"worth a second look: {sign}")
     for line in unlisted():
-        print(f"docs/scenarios.md says not yet: {line}")
+        print(f"tests/scenarios.md says not yet: {line}")

@@ -15,7 +15,7 @@ from fencepost.raft.outbox.operation import Operation, OperationState
 
 from ..house.tree import ROOT
 
-PICTURE = ROOT / "docs" / "pictures" / "retry-storm.svg"
+PICTURE = ROOT / "jepsen" / "report" / "retry-storm.svg"
 SMALL, SMALLER = 600, 300
 
 
@@ -139,7 +139,7 @@ def test_bars_say_what_they_are_given() -> None:
 
 
 def test_the_picture_on_the_page_is_of_these_bounds_and_keeps_to_them() -> None:
-    """`python -m fencepost.jepsen.report storm --out docs/pictures/retry-storm.svg` makes it anew."""
+    """`python -m fencepost.jepsen.report storm --out jepsen/report/retry-storm.svg` makes it anew."""
     text = PICTURE.read_text(encoding="utf-8")
     limits = bounds(10_000)
     rows = [text.index(f">{name}: ") for name in SHARES]

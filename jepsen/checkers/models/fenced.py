@@ -28,7 +28,7 @@ class Alone(NamedTuple):
 class Fenced:
     """The fence is asked before the memory of ids: a stale leader hears *stale* about its own finished
     operation too. Equal tokens pass, a higher one is stored whether or not the id is new
-    (concepts: The fencing token)."""
+    (docs/guarantees.md)."""
 
     name = "fenced"
     operations = frozenset({"apply"})

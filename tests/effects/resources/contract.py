@@ -22,7 +22,7 @@ NOT_ATTEMPTED = AttemptStatus.NOT_ATTEMPTED
 
 
 class FencedContract(QueryContract):
-    """The rules of the fence (concepts: The fencing token), one by one. ``old`` and ``new`` are
+    """The rules of the fence (docs/guarantees.md), one by one. ``old`` and ``new`` are
     two nodes' handles on one world."""
 
     @pytest_asyncio.fixture
