@@ -16,7 +16,7 @@ from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry
 from ...raft.core.events import Durable, Effects, Event, Propose, Receive, Role, Tick
 from ...raft.core.invariants import Summary
-from ...raft.core.messages import AppendEntries, AppendEntriesResponse, Message, StateDigest
+from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQuery, ClockReading, Message, StateDigest
 from ...raft.core.token import FencingToken
 from ...raft.effects.resources.memory import MemoryStore
 from ...raft.ports import Answer
@@ -48,6 +48,7 @@ from .leader_completeness import LeaderCompleteness
 from .lease import Lease
 from .ledger import Commit, Ledger
 from .log_matching import LogMatching
+from .majority_time import MajorityTime
 from .monotone import Monotone
 from .observed import Leadership, ObservedNode, runs_of
 from .one_change_in_flight import OneChangeInFlight
@@ -96,6 +97,7 @@ class Properties(Observer):
             self.acknowledged,
             self.lease,
             self.reads,
+            MajorityTime(ledger),
             Authority(ledger),
             ActivationBarrier(ledger),
             OutboxRules(ledger, reference),
@@ -276,7 +278,7 @@ class Properties(Observer):
         if kind is AppendEntries:
             if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]
                 return
-        elif kind is StateDigest:
+        elif kind in (StateDigest, ClockQuery, ClockReading):
             return  # It is about no term and no entry of the sender's.
         elif (
             kind is AppendEntriesResponse

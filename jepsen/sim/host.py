@@ -41,6 +41,7 @@ class Host:
         """Every sync takes so much longer."""
         self.rate_ppm = 0
         self.skew_ns = 0
+        self.earlier_skews_ns: list[int] = []
         self._agenda = agenda
         self.chance = chance
 
@@ -71,6 +72,7 @@ class Host:
 
     def jump(self, by_ns: int) -> None:
         """Somebody sets the wall clock."""
+        self.earlier_skews_ns.append(self.skew_ns)
         self.skew_ns += by_ns
         if self.node is not None:
             self.node.clock.jump(by_ns)

@@ -59,7 +59,6 @@ class EffectsCarrier:
         self._held: deque[Send | ReadChunk] = deque()
         self._durable_sequence = 0
         self.cluster_time = ClusterTime(raft, clock, self._send)
-        self._cluster_ahead_ns = clock.time_ns() - clock.monotonic_ns()
 
     @property
     def entries(self) -> EntryReading | None:
@@ -91,12 +90,11 @@ class EffectsCarrier:
         return self._clock.monotonic_ns()
 
     def cluster_time_ns(self) -> int:
-        """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch.
+        """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
+        return self.cluster_time.now_ns()
 
-        It starts where the log ends and goes on with the monotonic clock: neither a wall clock that
-        is set nor one behind the predecessor's makes a deadline in the log come early or late (S46).
-        """
-        return self._clock.monotonic_ns() + self._cluster_ahead_ns
+    def time_uncertainty_ns(self) -> int:
+        return self.cluster_time.uncertainty_ns
 
     def leads_in(self, term: int) -> bool:
         return self.raft.role is Role.LEADER and self.raft.current_term == term
@@ -245,10 +243,8 @@ class EffectsCarrier:
             )
             self.last_leader = (self._leader, heard_at)
         self._leader = change.leader
-        if change.role is Role.LEADER:
-            agreed_ns = max(self._clock.time_ns(), self.raft.log.last_time_ns)
-            self._cluster_ahead_ns = agreed_ns - self._clock.monotonic_ns()
-        elif len(self.waiters):
+        self.cluster_time.role_changed(change.role)
+        if change.role is not Role.LEADER and len(self.waiters):
             self.waiters.leadership_lost(self._clock.monotonic_ns() + 2 * self.raft.options.election_timeout)
         self.transfers.role_changed(change, self.raft.node_id)
         for observer in self._observers:

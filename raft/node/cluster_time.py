@@ -22,7 +22,8 @@ from ..ports import Clock
 
 _LOG = structlog.get_logger("fencepost.node")
 
-POLL_NS = SECOND
+POLL_NS = 2 * SECOND
+FOLLOWER_POLL_NS = 10 * SECOND
 READING_LIFETIME_NS = 30 * SECOND
 """Long enough for a failed leader's clock to break a tie between the survivors."""
 SKEW_MAX_NS = 5 * SECOND
@@ -77,8 +78,7 @@ class ClusterTime:
             self._offset = self._floor_ns - self._clock.monotonic_ns()
             self.known = False
             self._advance()
-        if role is not Role.FOLLOWER:
-            self.poll_at = 0  # The readings then arrive with the votes, and add nothing to a failover.
+        self.poll_at = 0  # A candidate's readings then arrive with its votes, and add nothing to a failover.
 
     def poll(self, now: int) -> None:
         raft, survey = self._raft, self._survey()
@@ -88,8 +88,8 @@ class ClusterTime:
                 self._floor_ns = self.now_ns()
                 self._offset -= min(now - self._polled_at, 2 * POLL_NS) // SLEW
         self._advance()
-        waiting = raft.role is Role.LEADER and not self.known
-        self._polled_at, self.poll_at = now, now + (raft.options.heartbeat_interval if waiting else POLL_NS)
+        leader_interval = POLL_NS if self.known else raft.options.heartbeat_interval
+        self._polled_at, self.poll_at = now, now + (leader_interval if raft.role is Role.LEADER else FOLLOWER_POLL_NS)
         for peer in raft.peers:
             self._send(peer, ClockQuery(now))
 

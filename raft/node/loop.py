@@ -35,7 +35,7 @@ from ..core.events import (
     Transition,
     Unreachable,
 )
-from ..core.messages import Message, StateDigest
+from ..core.messages import ClockQuery, ClockReading, Message, StateDigest
 from ..core.step import Raft
 from ..measures import Seconds
 from ..ports import Clock, LogStore
@@ -167,6 +167,11 @@ class RaftLoop(EffectsCarrier):
         if type(message) is StateDigest:
             if self.divergence is not None and not self._stopped:
                 self.divergence.heard(source, message)
+        elif type(message) is ClockQuery or type(message) is ClockReading:
+            if not self._stopped:
+                self.cluster_time.receive(source, message)
+                if self._gathering.clients or self._gathering.internal:
+                    self._wake()
         elif not self._stopped:
             self._inbox.append(Receive(self._clock.monotonic_ns(), source, message))
             if not self._scheduled:
@@ -320,6 +325,8 @@ class RaftLoop(EffectsCarrier):
         if self._held:
             self._release()
         now = self._clock.monotonic_ns()
+        if now >= self.cluster_time.poll_at:
+            self.cluster_time.poll(now)
         for observer in self._observers:
             observer.before_turn_ends(now)
         if (gathering.clients or gathering.internal) and not self._gathers() and not self._stopped:
@@ -334,12 +341,12 @@ class RaftLoop(EffectsCarrier):
         """Whether proposals wait. While writes are under way the next one gathers everything that arrives, so
         a busy node makes few large batches, and an idle one waits for nothing; each completion makes a turn.
         And once the target of a transfer was told to campaign, what this leader still has to finish waits
-        until it is known who finishes it."""
+        until it is known who finishes it. A new leader also waits until it knows the time."""
         raft = self.raft
         if raft.role is not Role.LEADER:
             return False
         handing_over = raft.transfer is not None and raft.transfer.told_at > 0
-        return handing_over or len(raft.pending_writes) >= WRITES_UNDER_WAY_MAX
+        return handing_over or not self.cluster_time.known or len(raft.pending_writes) >= WRITES_UNDER_WAY_MAX
 
     def _propose(self) -> None:
         """Everything proposed in this turn, clients' and the leader's own, in one event: one write."""

@@ -22,6 +22,18 @@ def jump(stage: Stage, parameters: Parameters) -> bool:
     return True
 
 
+@kind("clock.wrong", whom("leader", "any"), one_of("by_days", -40, 40), lasting(2000, 30_000))
+def wrong(stage: Stage, parameters: Parameters) -> bool:
+    """One machine's wall clock is weeks off until it is corrected."""
+    name = stage.target(parameters)
+    if name is None:
+        return False
+    host, by_ns = stage.world.hosts[name], int(parameters["by_days"]) * 86_400 * SECOND
+    host.jump(by_ns)
+    stage.until_over(parameters, host.jump, -by_ns)
+    return True
+
+
 @kind("clock.skew", number("most_s", 1, 600), number("pick", 0, 999))
 def skew(stage: Stage, parameters: Parameters) -> bool:
     """Every wall clock shows another time."""

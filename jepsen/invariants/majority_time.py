@@ -1,0 +1,46 @@
+"""A leader's timestamps are not ahead of what a majority's clocks have shown, nor behind every clock."""
+
+from __future__ import annotations
+
+from ...raft.core.entry import EntryKind
+from ...raft.core.events import Persist, Role
+from ...raft.core.invariants import Summary
+from ...raft.core.options import SECOND
+from ...raft.core.quorum import quorum_value
+from ..sim.clock import WALL_CLOCK_NS
+from .ledger import Ledger
+from .observed import ObservedNode
+from .property import Property
+
+
+class MajorityTime(Property):
+    name = "majority time"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._allowed_ns = -WALL_CLOCK_NS
+        """The greatest lead over true time justified so far. It never falls, because cluster time cannot go back."""
+
+    def started(self, node: ObservedNode) -> None:
+        if node.disk_before is None:  # A log that was written before this run.
+            self._allowed_ns = max(self._allowed_ns, node.raft.log.last_time_ns - WALL_CLOCK_NS - self.ledger.now_ns)
+
+    def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
+        if node.raft.role is not Role.LEADER or not write.entries:
+            return
+        hosts = [each.node.host for each in self.ledger.nodes.values()]
+        skews = {host.name: [host.skew_ns, *host.earlier_skews_ns] for host in hosts}
+        highest = {name: max(shown) for name, shown in skews.items()}
+        self._allowed_ns = max(self._allowed_ns, quorum_value(before.configuration, highest))
+        entry = write.entries[-1]
+        if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION):
+            return  # These repeat the time of the entry before.
+        lead_ns = entry.time_ns - WALL_CLOCK_NS - self.ledger.now_ns
+        # The longest round trip of a reading, and oscillator drift.
+        slack_ns = 2 * node.raft.options.election_timeout + self.ledger.now_ns // 100
+        lowest_ns = min(map(min, skews.values()))
+        if not lowest_ns - slack_ns <= lead_ns <= self._allowed_ns + slack_ns:
+            raise self.broken(
+                f"{node} stamps entry {entry.index} {lead_ns / SECOND:+.1f} s from true time; the clocks allow "
+                f"{lowest_ns / SECOND:+.1f} s to {self._allowed_ns / SECOND:+.1f} s"
+            )

@@ -1,0 +1,131 @@
+"""Cluster time follows the majority of the clocks."""
+
+import pytest
+
+from fencepost.raft.core.messages import ClockQuery, ClockReading
+from fencepost.raft.core.options import SECOND
+from fencepost.raft.effects.policy import DispatchPolicy
+from fencepost.raft.outbox.codec import Retention
+from fencepost.raft.ports import Guarantee
+
+from .world import ResourceSpec, World
+
+DAY = 86_400 * SECOND
+wrong_clocks = pytest.mark.parametrize("skew", [40 * DAY, -40 * DAY])
+
+
+def error_s(node):
+    """Cluster time minus true time."""
+    return round((node.loop.cluster_time_ns() - node.clock.time_ns() + node.clock.skew_ns) / SECOND)
+
+
+def hand_to(world, name):
+    if not world.nodes[name].leads:
+        world.nodes[name].loop.campaign()
+        world.lead(name)
+    assert world.active_leader().name == name
+    return world.nodes[name]
+
+
+@wrong_clocks
+def test_a_leader_elected_with_a_wrong_clock_keeps_true_time_and_every_id(skew):
+    with World(retention=Retention(DAY)) as world:
+        world.done(hand_to(world, "n2"), "a")
+        world.nodes["n1"].clock.skew_ns = skew
+        world.advance(5)
+        leader = hand_to(world, "n1")
+        world.done(leader, "b")
+        assert error_s(leader) == 0
+        assert world.done(leader, "a")[0].replayed
+
+
+@wrong_clocks
+def test_a_jump_during_a_term_raises_the_alarm_and_moves_nothing(skew):
+    with World() as world:
+        leader = world.active_leader()
+        leader.clock.skew_ns = skew
+        world.advance(3)
+        assert error_s(leader) == 0
+        assert world.logged("clock skew")[0]["nodes"] == [leader.name]
+        assert round(leader.loop.cluster_time.status()["skew_s"][leader.name]) == skew // SECOND
+        leader.clock.skew_ns = 0
+        world.advance(3)
+        assert world.logged("clock skew ended")
+
+
+@wrong_clocks
+def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
+    with World(skews={"n1": skew}) as world:
+        hand_to(world, "n2")
+        world.advance(15)
+        world.crash("n2")
+        leader = world.active_leader()
+        world.advance(35)
+        assert (error_s(leader), leader.loop.time_uncertainty_ns() // SECOND) == (0, 0)
+
+
+def test_time_follows_a_majority_forward_and_slows_down_when_they_go_back():
+    with World() as world:
+        leader = world.active_leader()
+        for skew, seconds, expected in ((100, 3, 100), (0, 100, 99)):
+            for node in world.up():
+                node.clock.skew_ns = skew * SECOND
+            world.advance(seconds)
+            assert error_s(leader) == expected
+        assert world.logged("cluster time is ahead of the clocks")
+
+
+def test_a_single_node_ignores_a_jump_during_its_term():
+    with World(voters=("n1",)) as world:
+        leader = world.active_leader()
+        leader.clock.skew_ns = DAY
+        world.advance(3)
+        assert error_s(leader) == 0
+
+
+def test_nothing_is_stamped_before_a_majority_of_clocks_is_read():
+    with World() as world:
+        carry = world.carry
+        world.carry = lambda source, to, message: type(message) is ClockReading or carry(source, to, message)
+        leader = world.leader()
+        (request,) = world.submit(leader, "a")
+        world.advance(1)
+        assert leader.raft.log.last_index == leader.raft.term_start_index
+        world.carry = carry
+        assert world.answer(request).state == "succeeded"
+
+
+@pytest.mark.parametrize(("older", "skew"), [({"n2", "n3"}, 0), ({"n3"}, DAY)])
+def test_time_advances_beside_peers_that_report_no_clock(older, skew):
+    with World() as world:
+        carry = world.carry
+
+        def mixed(source, to, message):
+            if type(message) is ClockQuery and to in older:
+                carry(to, source, ClockReading(message.sent_at, None))
+            else:
+                carry(source, to, message)
+
+        world.carry = mixed
+        hand_to(world, "n2")
+        world.nodes["n1"].clock.skew_ns = skew
+        world.advance(5)
+        assert error_s(hand_to(world, "n1")) == 0
+
+
+def test_a_clock_that_is_behind_causes_no_repeat_past_the_horizon():
+    spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=60 * SECOND))
+    with World(spec) as world:
+        leader = world.active_leader()
+        leader.resource.hold_after = True
+        world.submit(leader, "a")
+        world.advance(1)
+        for name in world.voters:
+            world.crash(name)
+        world.advance(120)
+        world.skews["n1"] = -DAY
+        world.start("n1")
+        world.start("n2")
+        leader = world.active_leader()
+        world.until(lambda: leader.operation("a").state == "in-doubt")
+        assert leader.resource.batches == []
