@@ -287,7 +287,11 @@ class Resource(Protocol):
 
     Methods run on the effects loop, never on the node's. ``claim`` and ``execute`` raise
     :class:`StaleLeader`, :class:`DuplicateGeneration`, :class:`WrongCluster` (nothing was applied)
-    or :class:`ResourceUnavailable` (nothing is known).
+    or :class:`ResourceUnavailable` (nothing is known). Other exceptions count against the command that causes them
+    (``effects.blame``).
+
+    Two members are optional. ``retry_horizon_ns``: how long failures are retried where no attempt limit is set.
+    ``async revoke(token)``: called when the leader of ``token`` is deposed, to cancel what still runs under it.
     """
 
     name: str

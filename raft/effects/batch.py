@@ -1,21 +1,18 @@
-"""Attempts under way together, and the parts of the log's answers that concern them."""
+"""Attempts under way together, and the validation of what resources return."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import structlog
 
-from ..core.entry import Entry
 from ..core.errors import FencepostError
 from ..core.errors import Outcome as OutcomeOf
+from ..core.token import FencingToken
 from ..outbox.codec import TIME_NS_MAX, OutcomeRow
 from ..outbox.operation import Operation
-from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, Resource
-
-if TYPE_CHECKING:
-    from .dispatcher import Dispatcher
+from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found
 
 OUTCOME_BYTES_MAX = 1 << 20
 """Results and errors in one outcome entry; one larger row goes alone. A batch may bring back more than
@@ -25,6 +22,8 @@ fits into a frame, and an entry that no follower can be sent ends every leader t
 RESULT_BYTES_MAX = 1 << 20
 """One result. Larger than any of our own resources gives, and far smaller than an entry may be."""
 
+ERROR_CHARACTERS_MAX = 1000
+
 _STATUSES = frozenset(AttemptStatus)
 _LOG = structlog.get_logger("fencepost.effects")
 
@@ -32,7 +31,17 @@ _LOG = structlog.get_logger("fencepost.effects")
 class Batch:
     """Attempts under way together."""
 
-    __slots__ = ("attempts", "beside", "operations", "outcomes", "released", "unheard")
+    __slots__ = (
+        "afterwards",
+        "attempts",
+        "beside",
+        "blamed",
+        "operations",
+        "outcomes",
+        "raised",
+        "released",
+        "unheard",
+    )
 
     def __init__(self, operations: list[Operation], attempts: list[Attempt]) -> None:
         self.operations = operations
@@ -41,6 +50,12 @@ class Batch:
         self.beside = False
         """It was executed beside its dispatch entry, and not after it. A resource may learn between the two
         what it can promise."""
+        self.raised = False
+        """Its outcomes stand for an exception, which says nothing about earlier attempts."""
+        self.blamed = False
+        """Its only command made ``execute`` raise."""
+        self.afterwards: list[Callable[[], None]] = []
+        """Called once its outcomes are applied."""
         self.released = False
         """Its lanes went on before its outcomes were on record."""
         self.unheard = False
@@ -82,8 +97,9 @@ def _fits(outcome: Any) -> bool:
     if not isinstance(outcome, AttemptOutcome):
         return False
     fields: tuple[Any, ...] = tuple(outcome)
-    status, result, error, _, pause_ns = fields
+    status, result, error, replayed, pause_ns = fields
     types = type(result) is bytes and isinstance(error, str) and isinstance(pause_ns, int)
+    types = types and isinstance(replayed, int | None)
     return types and status in _STATUSES and 0 <= pause_ns < TIME_NS_MAX
 
 
@@ -96,12 +112,14 @@ def checked_answer(resource: str, answer: object) -> Answered:
     return answer if len(answer.result) <= RESULT_BYTES_MAX else answer._replace(result=b"null")
 
 
-def status_of(error: BaseException, resource: Resource) -> AttemptStatus:
-    """What a batch that raised may have done. A resource that knows says so in the error."""
-    if resource.guarantee is Guarantee.FENCED:
-        # A repeat is recognised there, so nothing need be spent by an outage.
-        return AttemptStatus.NOT_ATTEMPTED
-    return AttemptStatus.NOT_ATTEMPTED if is_definite(error) else AttemptStatus.UNKNOWN
+def checked_fence(resource: str, fence: Any) -> Fence | None:
+    """The result of ``claim`` or ``fence``, made safe to log and send. Raises :class:`TypeError`."""
+    if fence is None:
+        return None
+    try:
+        return Fence(FencingToken(*map(int, fence.token)), storable(str(fence.holder)))
+    except (AttributeError, TypeError, ValueError) as error:
+        raise TypeError(f"resource {resource!r} gave {fence!r:.200} for its fence") from error
 
 
 def is_definite(error: BaseException) -> bool:
@@ -109,54 +127,13 @@ def is_definite(error: BaseException) -> bool:
     return isinstance(error, FencepostError) and error.outcome is not OutcomeOf.UNKNOWN
 
 
+def storable(text: str) -> str:
+    """``text`` cut to length and without lone surrogates, which no entry or frame can hold."""
+    return text[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+
+
 def text_of(error: BaseException) -> str:
-    return str(error) or type(error).__name__
-
-
-class DispatchSink:
-    """Hears of dispatch entries; each key is a batch."""
-
-    def __init__(self, dispatcher: Dispatcher) -> None:
-        self._dispatcher = dispatcher
-
-    def accepted(self, keys: Sequence[Batch], first_index: int, term: int) -> None:
-        pass
-
-    def refused(self, keys: Sequence[Batch], code: str, leader: str) -> None:
-        for batch in keys:
-            self._dispatcher.not_proposed(batch, executing=batch.beside)
-
-    def applied(self, keys: Sequence[Batch], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        for batch in keys:
-            self._dispatcher.dispatched(batch)
-
-    def lost(self, keys: Sequence[Batch]) -> None:
-        self.refused(keys, "LEADERSHIP_LOST", "")
-
-    def unknown(self, keys: Sequence[Batch]) -> None:
-        self.refused(keys, "OUTCOME_UNKNOWN", "")
-
-
-class OutcomeSink:
-    """Hears of outcome entries; the key of a batch's last one is the batch, of those before it None."""
-
-    def __init__(self, dispatcher: Dispatcher) -> None:
-        self._dispatcher = dispatcher
-
-    def accepted(self, keys: Sequence[Batch | None], first_index: int, term: int) -> None:
-        pass
-
-    def refused(self, keys: Sequence[Batch | None], code: str, leader: str) -> None:
-        for batch in filter(None, keys):
-            self._dispatcher.in_flight -= len(batch.operations)
-            self._dispatcher.late(batch)
-
-    def applied(self, keys: Sequence[Batch | None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        for batch in filter(None, keys):
-            self._dispatcher.finished(batch)
-
-    def lost(self, keys: Sequence[Batch | None]) -> None:
-        self.refused(keys, "LEADERSHIP_LOST", "")
-
-    def unknown(self, keys: Sequence[Batch | None]) -> None:
-        self.refused(keys, "OUTCOME_UNKNOWN", "")
+    try:
+        return storable(str(error)) or type(error).__name__
+    except Exception:  # A resource's exception may have a broken __str__.
+        return type(error).__name__

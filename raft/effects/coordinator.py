@@ -24,6 +24,7 @@ from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Clock, Fence, Randomness, Resource
 from .activation import ActivationState, StageClock
 from .authority import Authority
+from .batch import checked_fence, text_of
 from .bounds import ANSWER_TIMEOUT_S, bounded
 from .dispatcher import Executions
 from .late import LateSuccesses
@@ -302,7 +303,7 @@ class EffectsCoordinator:
                 "token": None if fence is None else token_json(fence.token),
                 "holder": "" if fence is None else fence.holder,
                 "leader_token": status[name]["token"],
-                "error": "" if error is None else str(error),
+                "error": "" if error is None else text_of(error),
             }
             if len(body) == len(self._resources):
                 reply({"resources": dict(sorted(body.items()))}, None)
@@ -312,7 +313,7 @@ class EffectsCoordinator:
             async def ask(name: str = name, resource: Resource = resource) -> Fence | None:
                 async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r} when asked for its fence"):
                     await resource.open()
-                    return await resource.fence()
+                    return checked_fence(name, await resource.fence())
 
             self._runtime.run(ask, partial(answered, name))
 
@@ -351,7 +352,7 @@ class EffectsCoordinator:
 
     def _arm_wake(self, at_cluster_ns: int, now_cluster_ns: int) -> None:
         """A turn at the time of the next retry."""
-        if self._wake_timer is not None and self._wake_at_ns <= at_cluster_ns:
+        if self._wake_timer is not None and now_cluster_ns < self._wake_at_ns <= at_cluster_ns:
             return
         if self._wake_timer is not None:
             self._wake_timer.cancel()

@@ -3,33 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from functools import partial
+from typing import Any
 
 import structlog
 
-from ..core.entry import EntryKind
 from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
-from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow, encode
+from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.transitions import Verdict
 from ..outbox.wishes import waits_for_its_dispatch
 from ..ports import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Randomness, Resource
 from .authority import Authority
-from .batch import Batch, DispatchSink, OutcomeSink, checked, in_parts, is_definite, status_of, text_of
+from .batch import Batch, checked, in_parts, is_definite, text_of
+from .blame import OUTAGES, Suspects, diagnose
 from .measures import ResourceMeasures
 from .policy import DispatchPolicy, OnDead, RetryPolicy, age_ns, judge
+from .proposing import Proposer, propose
 from .queue import DispatchQueue
 from .runtime import EffectsRuntime
 
 _LOG = structlog.get_logger("fencepost.effects")
-
-
-class Proposer(Protocol):
-    """The part of the node's loop that effects need."""
-
-    def propose_internal(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
-
-    def wake(self) -> None: ...
 
 
 class Executions:
@@ -58,6 +52,7 @@ class Dispatcher:
         proposer: Proposer,
         runtime: EffectsRuntime,
         cluster_time_ns: Callable[[], int],
+        time_uncertainty_ns: Callable[[], int],
         randomness: Randomness,
         policy: RetryPolicy,
         dispatch_policy: DispatchPolicy,
@@ -71,6 +66,7 @@ class Dispatcher:
         self._proposer = proposer
         self._runtime = runtime
         self._cluster_time_ns = cluster_time_ns
+        self._time_uncertainty_ns = time_uncertainty_ns
         self._randomness = randomness
         self._policy = policy
         self._dispatch_policy = dispatch_policy
@@ -88,9 +84,15 @@ class Dispatcher:
         self._running = 0
         self._suspended = True
         self._batch_max = dispatch_policy.slow_start
-        self._outcomes = OutcomeSink(self)
-        self._dispatches = DispatchSink(self)
-        self.in_flight = 0
+        self._suspects = Suspects()
+        horizons = (dispatch_policy.horizon_ns, getattr(resource, "retry_horizon_ns", 0))
+        self._retry_horizon_ns: int = min(filter(None, horizons), default=0)
+        self._batches: set[Batch] = set()
+        """Started, and their outcomes not yet applied."""
+
+    @property
+    def in_flight(self) -> int:
+        return sum(len(batch.operations) for batch in self._batches)
 
     # -- filling ----------------------------------------------------------------------------------
 
@@ -101,6 +103,17 @@ class Dispatcher:
     def suspend(self) -> None:
         """Start nothing more. What is under way is judged by the resource's fence."""
         self._suspended = True
+
+    def revoke(self) -> None:
+        """The tenure has ended: let the resource cancel what it still runs under this token."""
+        self.suspend()
+        revoke = getattr(self._resource, "revoke", None)
+        if revoke is not None:
+            self._runtime.run(partial(revoke, self._authority.token), self._revoked)
+
+    def _revoked(self, _: None, error: BaseException | None) -> None:
+        if error is not None and self._executing:
+            _LOG.warning("effects not cancelled", resource=self._resource.name, error=text_of(error))
 
     def resume(self) -> None:
         self._suspended = False
@@ -127,7 +140,7 @@ class Dispatcher:
         while queue.has_ready and self._running + others < self._concurrency():
             if not self._authority.valid():
                 break
-            operations = queue.take(min(self._batch_max, self._resource.batch_limit))
+            operations = queue.take(min(self._batch_max, self._resource.batch_limit), self._suspects.isolated)
             if operations:  # Else everything that was ready has ended by another way.
                 self._start(operations)
         return queue.next_wake_ns()
@@ -150,7 +163,7 @@ class Dispatcher:
                 operation.payload,
                 operation.digest,
                 operation.attempt + 1,
-                age_ns(operation, self._cluster_time_ns()),
+                age_ns(operation, self._latest_time_ns(operation)) if operation.attempt else 0,
             )
             for operation in operations
         ]
@@ -159,10 +172,14 @@ class Dispatcher:
         # its dispatch entry. Elsewhere it waits for the commit of that entry.
         batch.beside = self._resource.guarantee is Guarantee.FENCED and self._may_run_beside(operations)
         self._running += 1
-        self.in_flight += len(operations)
+        self._batches.add(batch)
         rows = [DispatchRow(operation.index, operation.attempt + 1) for operation in operations]
-        data = encode(Dispatch(self._resource.name, self._authority.token, rows))
-        self._proposer.propose_internal(EntryKind.OUTBOX, (data,), self._dispatches, (batch,))
+        propose(
+            self._proposer,
+            Dispatch(self._resource.name, self._authority.token, rows),
+            applied=partial(self.dispatched, batch),
+            failed=partial(self._dispatch_lost, batch),
+        )
         if batch.beside:
             self._execute(batch)
 
@@ -183,8 +200,18 @@ class Dispatcher:
             # looked at: the lease is the node's loop's, and this may be another thread.
             if authority.revoked:
                 return [AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)] * len(batch.attempts)
-            answer = await resource.execute(authority.token, authority.holder, batch.attempts)
-            return checked(resource.name, answer, len(batch.attempts))
+            try:
+                answer = await resource.execute(authority.token, authority.holder, batch.attempts)
+                return checked(resource.name, answer, len(batch.attempts))
+            except (FenceError, ResourceUnavailable, OSError):
+                raise
+            except Exception as error:
+                outcome = await diagnose(resource, batch.attempts, error)
+                if outcome is None:
+                    raise
+                batch.blamed = True
+                _LOG.warning("effect batch failed", resource=resource.name, error=text_of(error), commands=1)
+                return [outcome]
 
         def completed(outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
             self._executions.measures.ended(begun_ns)
@@ -198,12 +225,17 @@ class Dispatcher:
         begun_ns = self._executions.measures.begun(batch.attempts)
         self._runtime.run(execute, completed)
 
+    def _latest_time_ns(self, operation: Operation) -> int:
+        """The time to check a horizon against: while clocks disagree, the later one is the safe one."""
+        inherited = operation.term != self._authority.token.term
+        return self._cluster_time_ns() + (self._time_uncertainty_ns() if inherited else 0)
+
     def _why_not(self, operation: Operation) -> str:
         """Why an operation that may have been applied is not repeated; empty if it may be."""
         if operation.lost >= self._policy.of(operation.effect).lost_max:
             # A command whose executors went away again and again may be what kills them (S51).
             return "every executor went away before its outcome was known; it may have been applied"
-        if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._cluster_time_ns()):
+        if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._latest_time_ns(operation)):
             return "an attempt may have been applied, and its key may be forgotten there by now"
         return ""
 
@@ -214,23 +246,40 @@ class Dispatcher:
 
     def _executed(self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
         """On the node's loop: the resource has answered, or has not."""
-        resource = self._resource
         if isinstance(error, StaleLeader | DuplicateGeneration):
             # A fact about this leader. The operations are not failed; a successor has them now.
             self._end(batch)
             self._on_trouble(error)
             return
         if error is not None:
-            _LOG.warning("effect batch failed", resource=resource.name, error=str(error), commands=len(batch.attempts))
-            outcomes = [AttemptOutcome(status_of(error, resource), b"", text_of(error), False)] * len(batch.attempts)
-            batch.unheard = resource.guarantee is Guarantee.FENCED and not is_definite(error)
+            outcomes = [self._outcome_of(batch, error)] * len(batch.attempts)
         assert outcomes is not None
         batch.outcomes = outcomes
+        self._suspects.answered(batch.attempts, outcomes)
         self._executions.measures.judged(outcomes)
         if isinstance(error, ResourceUnavailable | FenceError):
             self._on_trouble(error)
         self._propose_outcomes(batch)
         self._proposer.wake()
+
+    def _outcome_of(self, batch: Batch, error: BaseException) -> AttemptOutcome:
+        """What an exception from ``execute`` means for each attempt of the batch."""
+        guarantee, text = self._resource.guarantee, text_of(error)
+        _LOG.warning("effect batch failed", resource=self._resource.name, error=text, commands=len(batch.attempts))
+        batch.blamed = self._suspects.raised(batch.attempts, error)
+        if is_definite(error):
+            status = AttemptStatus.RETRY if batch.blamed else AttemptStatus.NOT_ATTEMPTED
+        elif (
+            batch.blamed
+            or guarantee is Guarantee.NAKED
+            or (guarantee is Guarantee.KEYED and isinstance(error, OUTAGES))
+        ):
+            status = AttemptStatus.UNKNOWN
+        else:
+            # The resource recognises a repeat, so no attempt need be spent.
+            status, batch.unheard = AttemptStatus.NOT_ATTEMPTED, True
+        batch.raised = True
+        return AttemptOutcome(status, b"", text, False)
 
     def _give_back(self, batch: Batch, why: str) -> None:
         """Not attempted, and on record as that."""
@@ -245,6 +294,7 @@ class Dispatcher:
             self.late(batch)
             return
         now = self._cluster_time_ns()
+        refusal_tells = self._resource.refusal_tells and not batch.raised
         rows = [
             judge(
                 operation,
@@ -255,37 +305,38 @@ class Dispatcher:
                 cluster_time_ns=now,
                 randomness=self._randomness,
                 suspended=self._suspended,
-                unheard=batch.unheard or self._may_be_missing(operation, outcome),
-                refusal_tells=self._resource.refusal_tells,
+                unheard=batch.unheard or self._may_be_missing(operation, outcome, refusal_tells),
+                refusal_tells=refusal_tells,
+                horizon_ns=0 if batch.blamed else self._retry_horizon_ns,
             )
             for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
         ]
-        entries = [encode(Outcome(self._resource.name, self._authority.token, part)) for part in in_parts(rows)]
+        entries = [Outcome(self._resource.name, self._authority.token, part) for part in in_parts(rows)]
         succeeded = sum(1 for outcome in batch.outcomes if outcome.status == AttemptStatus.SUCCEEDED)
         if succeeded:
             self._on_executed(succeeded)
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
-        keys = [*[None] * (len(entries) - 1), batch]
-        self._proposer.propose_internal(EntryKind.OUTBOX, entries, self._outcomes, keys)
+        propose(self._proposer, *entries, applied=partial(self.finished, batch), failed=partial(self.late, batch))
         self._running -= 1
         if succeeded == len(batch.outcomes):
             # The effects are done and durable at the resource: lane-mates may follow at once,
             # before the outcomes are committed. After a crash the resource recognises them.
             self._release_lanes(batch)
 
-    def _may_be_missing(self, operation: Operation, outcome: AttemptOutcome) -> bool:
+    def _may_be_missing(self, operation: Operation, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
         """Whether an attempt of an earlier leader may have been applied that is not on record, and about which this
         outcome says nothing: at a fenced resource effects run beside their dispatch, which may be lost. What the
         resource has refused once, behind the claim of this leader, it had not applied."""
         if operation.term == self._authority.token.term or self._resource.guarantee is not Guarantee.FENCED:
             return False
-        if outcome.status == AttemptStatus.RETRY and self._resource.refusal_tells:
+        if outcome.status == AttemptStatus.RETRY and refusal_tells:
             self._refused.add(operation.index)
         on_record = waits_for_its_dispatch(operation) and not operation.lost
         return not on_record and operation.index not in self._refused
 
     def late(self, batch: Batch) -> None:
         """Keep the successes of a batch whose outcomes could not be put on record."""
+        self._batches.discard(batch)
         rows = [
             OutcomeRow(operation.index, attempt.number, Verdict.SUCCEEDED, outcome.result, "", 0)
             for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
@@ -312,6 +363,24 @@ class Dispatcher:
         """It is about to be cancelled: from now on its effect does not begin before its dispatch is committed."""
         self._held.add(operation.index)
 
+    def withdraw(self, operation: Operation, then: Callable[[], None]) -> None:
+        """Stop retrying a command and put it in doubt, after its running attempt, if any, has ended.
+
+        Whatever ``then`` proposes is applied after that.
+        """
+        self.hold(operation)
+        for batch in self._batches:
+            if operation in batch.operations:
+                batch.afterwards.append(partial(self.withdraw, operation, then))
+                return
+        # The log leads into doubt only through an attempt, so one is recorded that is never executed.
+        name, token, attempt = self._resource.name, self._authority.token, operation.attempt + 1
+        row = OutcomeRow(operation.index, attempt, Verdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0)
+        propose(
+            self._proposer, Dispatch(name, token, [DispatchRow(operation.index, attempt)]), Outcome(name, token, [row])
+        )
+        then()
+
     @property
     def has_standing(self) -> bool:
         """Whether a lane stands still for a head that cannot start, or for a dead letter."""
@@ -322,7 +391,7 @@ class Dispatcher:
 
     def _end(self, batch: Batch) -> None:
         self._running -= 1
-        self.in_flight -= len(batch.operations)
+        self._batches.discard(batch)
 
     def _release_lanes(self, batch: Batch) -> None:
         for lane in dict.fromkeys(operation.lane for operation in batch.operations if operation.lane):
@@ -347,8 +416,10 @@ class Dispatcher:
 
     def finished(self, batch: Batch) -> None:
         """The outcome entry is applied: what must run again goes back into the queue."""
-        self.in_flight -= len(batch.operations)
-        if self._held or self._refused:
+        self._batches.discard(batch)
+        for callback in batch.afterwards:
+            callback()
+        if self._held or self._refused or self._suspects:
             self._forget([operation for operation in batch.operations if operation.state in TERMINAL])
         if batch.released:
             return  # All succeeded, lanes were released at once.
@@ -370,8 +441,8 @@ class Dispatcher:
         for operation in ended:
             self._held.discard(operation.index)
             self._refused.discard(operation.index)
+            self._suspects.forget(operation.operation_id)
 
-    def not_proposed(self, batch: Batch, *, executing: bool) -> None:
-        """The log would not take the entry (this node leads no more, or is busy)."""
-        if not executing:
+    def _dispatch_lost(self, batch: Batch) -> None:
+        if not batch.beside:  # Otherwise the batch ends when the resource answers.
             self._end(batch)

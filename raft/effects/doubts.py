@@ -3,22 +3,20 @@ resource)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable
 
 import structlog
 
-from ..core.entry import Entry, EntryKind
 from ..core.errors import FenceError
-from ..outbox.codec import Resolve, encode
+from ..outbox.codec import Resolve
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Finding
 from ..ports import Answered, Attempt, Found, QueryableResource, Resource
 from .authority import Authority
-from .batch import checked_answer
+from .batch import checked_answer, text_of
 from .bounds import ANSWER_TIMEOUT_S, bounded
-from .dispatcher import Proposer
 from .policy import RetryPolicy
+from .proposing import Proposer, propose
 from .runtime import EffectsRuntime
 
 _LOG = structlog.get_logger("fencepost.effects")
@@ -27,7 +25,7 @@ _IN_DOUBT = OperationState.IN_DOUBT
 
 class Doubts:
     """Of one resource, for one tenure. Asks about one command at a time, and only behind its own claim: before it,
-    "not applied" could be overtaken by a predecessor's attempt. Hears of its own entries."""
+    "not applied" could be overtaken by a predecessor's attempt."""
 
     def __init__(
         self,
@@ -73,7 +71,9 @@ class Doubts:
 
         def answered(answer: Answered | None, error: BaseException | None) -> None:
             if error is not None:
-                _LOG.warning("query failed", resource=resource.name, operation=attempt.operation_id, error=str(error))
+                _LOG.warning(
+                    "query failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
+                )
             if answer is not None and answer.found is Found.NOT_APPLIED and not resource.absence_is_final:
                 answer = Answered(Found.UNKNOWN)
             heard(None if error is not None or self._authority.revoked else answer)
@@ -102,7 +102,7 @@ class Doubts:
             entry = Resolve(
                 operation.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
             )
-            self._proposer.propose_internal(EntryKind.OUTBOX, (encode(entry),), self, (None,))
+            propose(self._proposer, entry)
         self._next()
 
     def _finding(self, operation: Operation, answer: Answered) -> Finding | None:
@@ -112,21 +112,6 @@ class Doubts:
             return Finding.NOT_DONE  # It may be what kills its executors (S51): once is known, not again.
         # An attempt of this very leader bears the token that is let in, and may still be on its way.
         return None if operation.token == self._authority.token else Finding.ABSENT
-
-    def accepted(self, keys: Sequence[None], first_index: int, term: int) -> None:
-        pass
-
-    def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
-        pass  # Whoever leads next asks again.
-
-    def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        pass
-
-    def lost(self, keys: Sequence[None]) -> None:
-        pass
-
-    def unknown(self, keys: Sequence[None]) -> None:
-        pass
 
 
 def _last_attempt(operation: Operation) -> Attempt:

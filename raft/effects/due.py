@@ -7,15 +7,13 @@ wait for ever; so the leader appends an entry when something is due, and none as
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Iterable
 
-from ..core.entry import Entry, EntryKind
 from ..core.token import FencingToken
-from ..outbox.codec import Expiry, OutboxEntry, Retention, Tick, encode
+from ..outbox.codec import Expiry, OutboxEntry, Retention, Tick
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import TERMINAL, Operation, OperationState
-from .dispatcher import Proposer
+from .proposing import Proposer, propose
 
 _FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)
 
@@ -27,7 +25,7 @@ the time that it remembers."""
 
 
 class DueTimes:
-    """Of one tenure. Hears of its own entries (``raft.node.waiters.ProposalSink``)."""
+    """Of one tenure."""
 
     def __init__(self, machine: OutboxMachine, token: FencingToken, proposer: Proposer) -> None:
         self._machine = machine
@@ -85,20 +83,8 @@ class DueTimes:
 
     def _propose(self, entry: OutboxEntry) -> None:
         self._proposed = True
-        self._proposer.propose_internal(EntryKind.OUTBOX, (encode(entry),), self, (None,))
+        propose(self._proposer, entry, applied=self._applied)
 
-    def accepted(self, keys: Sequence[None], first_index: int, term: int) -> None:
-        pass
-
-    def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
-        pass  # Only a leader that is one no longer is refused; its tenure is being revoked.
-
-    def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+    def _applied(self) -> None:
         self._proposed = False
         self._proposer.wake()
-
-    def lost(self, keys: Sequence[None]) -> None:
-        pass
-
-    def unknown(self, keys: Sequence[None]) -> None:
-        pass

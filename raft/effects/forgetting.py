@@ -14,6 +14,7 @@ from ..core.errors import FenceError
 from ..outbox.machine import OutboxMachine
 from ..ports import PrunableResource, Resource
 from .authority import Authority
+from .batch import text_of
 from .runtime import EffectsRuntime
 
 _LOG = structlog.get_logger("fencepost.effects")
@@ -69,13 +70,13 @@ class Forgetting:
         async def forget() -> bool:
             if authority.revoked:
                 return False
-            return await resource.forget(authority.token, authority.holder, below, ROWS_AT_ONCE)
+            return bool(await resource.forget(authority.token, authority.holder, below, ROWS_AT_ONCE))
 
         def ended(more: bool | None, error: BaseException | None) -> None:
             self._under_way = False
             if error is not None:
                 self._below = 0  # The next round does what this one has left.
-                _LOG.warning("rows not forgotten", resource=resource.name, below=below, error=str(error))
+                _LOG.warning("rows not forgotten", resource=resource.name, below=below, error=text_of(error))
                 if isinstance(error, FenceError):
                     self._on_trouble(error)
             elif more and not authority.revoked and self._may_begin():

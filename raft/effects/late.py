@@ -7,16 +7,15 @@ resource cannot be asked. So it is kept, and put on record when this node leads 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from functools import partial
+from typing import NamedTuple
 
 import structlog
 
-from ..core.entry import Entry, EntryKind
 from ..core.token import FencingToken
-from ..outbox.codec import Outcome, OutcomeRow, encode
+from ..outbox.codec import Outcome, OutcomeRow
 from .batch import in_parts
-from .dispatcher import Proposer
+from .proposing import Proposer, propose
 
 _LOG = structlog.get_logger("fencepost.effects")
 
@@ -32,7 +31,7 @@ class _Late(NamedTuple):
 
 
 class LateSuccesses:
-    """Kept from one tenure to the next; hears of its own entries (``raft.node.waiters.ProposalSink``)."""
+    """Kept from one tenure to the next."""
 
     def __init__(self) -> None:
         self._kept: list[_Late] = []
@@ -52,19 +51,4 @@ class LateSuccesses:
         kept, self._kept = self._kept, []
         for late in kept:
             _LOG.info("late successes recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))
-            proposer.propose_internal(EntryKind.OUTBOX, (encode(Outcome(*late)),), self, (late,))
-
-    def accepted(self, keys: Sequence[_Late], first_index: int, term: int) -> None:
-        pass
-
-    def refused(self, keys: Sequence[_Late], code: str, leader: str) -> None:
-        self._kept += keys
-
-    def applied(self, keys: Sequence[_Late], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        pass
-
-    def lost(self, keys: Sequence[_Late]) -> None:
-        self._kept += keys
-
-    def unknown(self, keys: Sequence[_Late]) -> None:
-        self._kept += keys
+            propose(proposer, Outcome(*late), failed=partial(self.keep, *late))

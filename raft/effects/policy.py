@@ -10,9 +10,10 @@ from ..outbox.codec import OutcomeRow
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Verdict
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, Randomness
+from .batch import storable
 
-ERROR_CHARACTERS_MAX = 1000
 DEFAULT_ATTEMPTS = 10
+_ENDINGS = (Verdict.FAILED, Verdict.DEAD, Verdict.IN_DOUBT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +33,16 @@ class RetryPolicy:
 
     def of(self, effect: str) -> RetryPolicy:
         return self.by_effect.get(effect, self)
+
+    def exhausted(self, operation: Operation, cluster_time_ns: int, horizon_ns: int) -> str:
+        """The limit that one more failure reaches; empty if the command may be retried."""
+        limit = DEFAULT_ATTEMPTS if self.max_attempts is None else self.max_attempts
+        if operation.failures + 1 < limit:
+            return ""
+        if self.max_attempts is not None or not horizon_ns:
+            return f"the limit is {limit} failed attempts"
+        passed = cluster_time_ns - began_ns(operation) >= horizon_ns
+        return f"the horizon of {horizon_ns / 1e9:g} s has passed" if passed else ""
 
     def pause_ns(self, failures: int, randomness: Randomness) -> int:
         ceiling = min(self.backoff_ns << min(failures, 40), self.backoff_max_ns)
@@ -89,7 +100,7 @@ def began_ns(operation: Operation) -> int:
         return min(begun, default=rows[0].time_ns)
     # The same: the first dispatch is there or is not, and a later one does not stand for it.
     begun = (row.time_ns for row in rows if row.state == OperationState.DISPATCHED and row.attempt == 1)
-    return min(begun, default=operation.submitted_ns)
+    return min(begun, default=max(operation.submitted_ns, operation.not_before_ns))
 
 
 def age_ns(operation: Operation, cluster_time_ns: int) -> int:
@@ -117,19 +128,20 @@ def judge(
     suspended: bool = False,
     unheard: bool = False,
     refusal_tells: bool = True,
+    horizon_ns: int = 0,
 ) -> OutcomeRow:
     """The outcome row for one attempt (concepts: The life of a command).
 
     ``suspended``: nothing starts there before the resource is claimed anew, so no pause is needed. ``unheard``:
     what was not attempted, or refused, may have been applied after all; the resource recognises it.
     ``refusal_tells``: of a fenced resource, whether its refusals say that no earlier attempt was applied.
-    A failure that is ``replayed`` is what the first attempt ended with.
+    A failure that is ``replayed`` is what the first attempt ended with. ``horizon_ns``: how long failures are retried
+    where the policy sets no limit.
     """
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
         return OutcomeRow(operation.index, attempt, Verdict.SUCCEEDED, result, "", 0)
-    # What a handler raises may quote names that are no text (lone surrogates), which no entry can hold.
-    error = error[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+    error = storable(error)
     verdict = Verdict.RETRY
     # Where the other side only knows keys, a refusal says nothing about an earlier attempt without an answer.
     tells = replayed or (refusal_tells and guarantee is Guarantee.FENCED)
@@ -143,13 +155,17 @@ def judge(
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
         # Neither refused nor recognised by the other side: repeating it may do it twice.
         verdict = Verdict.IN_DOUBT
-    elif operation.failures + 1 >= (policy.max_attempts or DEFAULT_ATTEMPTS):
+    elif limit := policy.exhausted(operation, cluster_time_ns, horizon_ns):
         # No answer is no failure, however often: the last attempt, too, may have been applied, and who
         # is told that the command failed does it again under another id.
         verdict = Verdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else Verdict.DEAD
-        error = f"{error} (attempt {attempt}, the limit is {policy.max_attempts} failed attempts)"
+        error = f"{error} (attempt {attempt}, {limit})"
     elif status == AttemptStatus.UNKNOWN or unheard:
         verdict = Verdict.UNANSWERED
+    if operation.cancel_ns and operation.unsure and error and verdict not in _ENDINGS:
+        # A cancelled command is repeated only to learn what became of an unanswered attempt, and only once.
+        verdict = Verdict.DEAD if verdict is Verdict.RETRY and tells else Verdict.IN_DOUBT
+        error = f"cancelled: {error}"
     next_try_ns = 0
     if verdict is Verdict.RETRY or verdict is Verdict.UNANSWERED:
         next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(operation.failures, randomness))

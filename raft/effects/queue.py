@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
+from collections.abc import Collection
 from itertools import chain, islice
 from typing import Any
 
@@ -175,11 +176,18 @@ class DispatchQueue:
 
     # -- taking -----------------------------------------------------------------------------------
 
-    def take(self, limit: int) -> list[Operation]:
-        """Up to ``limit`` operations to dispatch now. Their lanes are busy until released."""
+    def take(self, limit: int, isolated: Collection[str] = ()) -> list[Operation]:
+        """Up to ``limit`` operations to dispatch now. Their lanes are busy until released.
+
+        An operation whose id is in ``isolated`` is taken alone.
+        """
         batch: list[Operation] = []
         ready = self._ready
         while ready and len(batch) < limit:
+            if isolated and self._head_id(ready[0]) in isolated:
+                if batch:
+                    break
+                limit = 1
             item = ready.popleft()
             if not isinstance(item, str):
                 if self.startable(item):
@@ -194,8 +202,14 @@ class DispatchQueue:
             self._busy.add(item)
             batch.append(lane.popleft())  # If the head has had to wait, its wait is over.
             while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
+                if isolated and lane[0].operation_id in isolated:
+                    break
                 batch.append(lane.popleft())
         return batch
+
+    def _head_id(self, item: Operation | str) -> str:
+        waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
+        return waiting[0].operation_id if waiting else ""
 
     def _may_start(self, operation: Operation) -> bool:
         return due_of(operation) <= self._now_ns and self.startable(operation)

@@ -1,19 +1,13 @@
-"""One resource within a tenure, and what the log says about its activation."""
+"""One resource within a tenure."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
 
-from ..core.entry import Entry
 from ..ports import Resource
 from .activation import ActivationState
 from .dispatcher import Dispatcher
 from .measures import ResourceMeasures
-
-if TYPE_CHECKING:
-    from .tenure import Tenure
 
 
 class Seat:
@@ -55,27 +49,3 @@ class Seat:
     def state(self, state: ActivationState) -> None:
         self._state = state
         self._measures.entered(state)
-
-
-class ActivationSink:
-    """Hears of activation entries (keys: resource names) and election records (key: "")."""
-
-    def __init__(self, tenure: Tenure) -> None:
-        self._tenure = tenure
-
-    def accepted(self, keys: Sequence[str], first_index: int, term: int) -> None:
-        pass
-
-    def refused(self, keys: Sequence[str], code: str, leader: str) -> None:
-        pass  # Only a leader that is one no longer is refused; its tenure is being revoked.
-
-    def applied(self, keys: Sequence[str], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        for name in keys:
-            if name:
-                self._tenure.activation_applied(name)
-
-    def lost(self, keys: Sequence[str]) -> None:
-        pass
-
-    def unknown(self, keys: Sequence[str]) -> None:
-        pass

@@ -9,24 +9,25 @@ from typing import Any, ParamSpec, Protocol
 
 import structlog
 
-from ..core.entry import EntryKind
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader
 from ..core.token import FencingToken, token_json
-from ..outbox.codec import Activation, Election, OutcomeRow, Retention, encode
+from ..outbox.codec import Activation, Election, OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import Operation
 from ..ports import Answered, Clock, Fence, Randomness, Resource
 from .activation import ActivationState, StageClock
 from .authority import Authority
+from .batch import checked_fence, text_of
 from .bounds import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
-from .dispatcher import Dispatcher, Executions, Proposer
+from .dispatcher import Dispatcher, Executions
 from .doubts import Doubts
 from .due import DueTimes
 from .forgetting import Forgetting
 from .late import LateSuccesses
 from .policy import HAND_ONS_MAX, ActivationPolicy, DispatchPolicy, RetryPolicy
+from .proposing import Proposer, propose
 from .runtime import EffectsRuntime
-from .seat import ActivationSink, Seat
+from .seat import Seat
 
 _P = ParamSpec("_P")
 _LOG = structlog.get_logger("fencepost.effects")
@@ -50,6 +51,9 @@ class NodeLoop(Proposer, Protocol):
 
     def cluster_time_ns(self) -> int:
         """Cluster time as this leader stamps it now: what every deadline in the log is measured by."""
+
+    def time_uncertainty_ns(self) -> int:
+        """How much more time than cluster time shows may have passed since earlier terms."""
 
     def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
         """``callback`` for a timer or a completion: what it raises there ends the node."""
@@ -102,7 +106,6 @@ class Tenure:
         """Every resource is active, and no command has come since: the first effect's time has not begun."""
         self._activated: list[str] = []
         self._recorded: list[str] = []
-        self._sink = ActivationSink(self)
         self._retention = retention
         self._due = DueTimes(machine, token, node_loop)
         self._seats = {
@@ -114,6 +117,7 @@ class Tenure:
                     proposer=node_loop,
                     runtime=runtime,
                     cluster_time_ns=node_loop.cluster_time_ns,
+                    time_uncertainty_ns=node_loop.time_uncertainty_ns,
                     randomness=randomness,
                     policy=policies[name],
                     dispatch_policy=dispatch_policies[name],
@@ -210,6 +214,10 @@ class Tenure:
         if seat is not None:
             seat.dispatcher.hold(operation)
 
+    def withdraw(self, operation: Operation, then: Callable[[], None]) -> None:
+        """See :meth:`Dispatcher.withdraw`. This node must have the resource."""
+        self._seats[operation.resource].dispatcher.withdraw(operation, then)
+
     def ask(self, operation: Operation, heard: Callable[[Answered | None], None]) -> None:
         """Ask the resource whether it was applied there; None where that cannot be told soon: somebody waits."""
         doubts = self._doubts.get(operation.resource)
@@ -294,7 +302,7 @@ class Tenure:
         async def claim() -> Fence | None:
             async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r} to the claim of {token}"):
                 await resource.open()
-                return await resource.claim(token, holder)
+                return checked_fence(name, await resource.claim(token, holder))
 
         self._runtime.run(claim, lambda previous, error: self._claimed(name, previous, error))
 
@@ -307,7 +315,9 @@ class Tenure:
             if isinstance(error, StaleLeader):
                 # Won an election of this cluster, and the resource knows a later generation: terms
                 # have gone backwards somewhere (a restore without a raised incarnation, a foreign cluster).
-                _LOG.error("generation_regression", resource=name, token=str(self.authority.token), error=str(error))
+                _LOG.error(
+                    "generation_regression", resource=name, token=str(self.authority.token), error=text_of(error)
+                )
             self._trouble(name, error)
             return
         seat.last_error = ""
@@ -321,23 +331,23 @@ class Tenure:
         if all(other.state in (ActivationState.RECONCILING, ActivationState.ACTIVE) for other in self._seats.values()):
             self._stages.reached("fence", self._clock.monotonic_ns())
         entry = Activation(name, self.authority.token, self.authority.holder, seat.resource.guarantee.value)
-        self._node_loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), self._sink, (name,))
+        propose(self._node_loop, entry, applied=lambda: self._activated.append(name))
 
     def _trouble(self, name: str, error: BaseException) -> None:
         """A resource refused this node's token, or could not be reached."""
         if isinstance(error, StaleLeader):
             self._stale_refusals[name] += 1
-            _LOG.warning("stale token refused", resource=name, token=str(self.authority.token), error=str(error))
+            _LOG.warning("stale token refused", resource=name, token=str(self.authority.token), error=text_of(error))
         if self.authority.revoked:
             return
         seat = self._seats[name]
         seat.dispatcher.suspend()
-        seat.last_error = str(error)
+        seat.last_error = text_of(error)
         if isinstance(error, StaleLeader):
             self._node_loop.step_down(f"resource {name} has seen a higher token")
             return
         if isinstance(error, DuplicateGeneration):
-            _LOG.critical("duplicate_generation", resource=name, token=str(self.authority.token), error=str(error))
+            _LOG.critical("duplicate_generation", resource=name, token=str(self.authority.token), error=text_of(error))
             self._node_loop.step_down(f"resource {name} has another holder of this token")
             return
         # Out of reach, or misconfigured: its own lanes wait in FENCING, the others go on.
@@ -347,7 +357,7 @@ class Tenure:
         seat.claim_failures += 1
         delay = min(CLAIM_RETRY_MIN_S * 2 ** min(seat.claim_failures - 1, 10), CLAIM_RETRY_MAX_S)
         code = error.code if isinstance(error, FencepostError) else type(error).__name__
-        _LOG.warning("resource not active", resource=name, code=code, error=str(error), retry_s=delay)
+        _LOG.warning("resource not active", resource=name, code=code, error=text_of(error), retry_s=delay)
         seat.retry = self._loop.call_later(delay, self._node_loop.guarded(self._claim), name)
 
     def _overdue(self, name: str) -> None:
@@ -389,7 +399,7 @@ class Tenure:
             return
         self._recorded = names
         entry = Election(self._node_id, self.authority.token, stages)
-        self._node_loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), self._sink, ("",))
+        propose(self._node_loop, entry)
 
     # -- the end ----------------------------------------------------------------------------------
 
@@ -417,7 +427,7 @@ class Tenure:
         self.authority.revoke()
         for seat in self._seats.values():
             seat.state = ActivationState.REVOKED
-            seat.dispatcher.suspend()
+            seat.dispatcher.revoke()
             for timer in (seat.retry, seat.overdue):
                 if timer is not None:
                     timer.cancel()
@@ -433,6 +443,3 @@ class Tenure:
             "blocked_lanes": seat.dispatcher.blocked_lanes(),
             "last_error": seat.last_error,
         }
-
-    def activation_applied(self, name: str) -> None:
-        self._activated.append(name)

@@ -32,6 +32,8 @@ class Acting(Protocol):
 
     def hold(self, operation: Operation) -> None: ...
 
+    def withdraw(self, operation: Operation, then: Callable[[], None]) -> None: ...
+
     def ask(self, operation: Operation, heard: Callable[[Answered | None], None]) -> None: ...
 
     def claim_again(self, name: str) -> None: ...
@@ -127,7 +129,7 @@ class CommandCalls:
 
     def resolve(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``as`` (``done`` or ``failed``), ``note`` (required), ``result`` (of what is done), ``timeout_s``."""
-        _, operation, note = self._of(parameters)
+        tenure, operation, note = self._of(parameters)
         finding = _FINDINGS.get(str(parameters.get("as")))
         if finding is None:
             raise CommandInvalid("as: write done or failed")
@@ -141,11 +143,16 @@ class CommandCalls:
             raise CommandInvalid(f"a result is that of what is done, and at most {PAYLOAD_BYTES_MAX} bytes")
         if operation.state is OperationState.DEAD and finding is not Finding.DONE:
             raise _wrong(operation, "it counts as not applied already", _instead_of(operation))
-        if operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
+        active = operation.state not in TERMINAL and operation.state is not OperationState.IN_DOUBT
+        retried = active and operation.unsure and tenure.has(operation.resource)
+        if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
             raise _wrong(operation, "only what is in doubt, or a dead letter, is resolved", _instead_of(operation))
         call = self._call(parameters, reply, f"{operation.operation_id!r} is resolved")
         entry = Resolve(operation.operation_id, finding, 0, None, result, note)
-        self._propose(call, operation, entry, "resolved")
+        if retried:
+            tenure.withdraw(operation, lambda: self._propose(call, operation, entry, "resolved"))
+        else:
+            self._propose(call, operation, entry, "resolved")
 
     def claim(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``name``: have the leader claim the fence of a resource again, as after that was restored."""

@@ -207,7 +207,7 @@ FAULTS = [
     Fault(
         "retries by the wall clock (S46)",
         RaftLoop.cluster_time_ns,
-        "return self._clock.monotonic_ns() + self._cluster_ahead_ns",
+        "return self.cluster_time.now_ns()",
         "return self._clock.time_ns()",
         lambda: dispatch.test_s46_retries_do_not_wait_for_a_wall_clock_that_was_set(-1),
     ),

@@ -11,6 +11,7 @@ from ....raft.effects.dispatcher import Dispatcher
 from ....raft.effects.due import DueTimes
 from ....raft.effects.queue import DispatchQueue
 from ....raft.effects.tenure import Tenure
+from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
 from ....raft.node.service import ClientService
 from ....raft.node.waiters import Waiters
@@ -22,7 +23,12 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
 
 
 MUTANTS = (
-    _mutant("resources are not claimed", Tenure._claim, "return await resource.claim(token, holder)", "return None"),
+    _mutant(
+        "resources are not claimed",
+        Tenure._claim,
+        "return checked_fence(name, await resource.claim(token, holder))",
+        "return None",
+    ),
     _mutant("authority is never revoked", Authority.revoke, "self._revoked = True", "pass"),
     _mutant(
         "the queue is not filled from what predecessors left",
@@ -69,8 +75,14 @@ MUTANTS = (
     _mutant(
         "retries are timed by the wall clock",
         RaftLoop.cluster_time_ns,
-        "return self._clock.monotonic_ns() + self._cluster_ahead_ns",
+        "return self.cluster_time.now_ns()",
         "return self._clock.time_ns()",
+    ),
+    _mutant(
+        "the leader's clock alone moves cluster time",
+        ClusterTime._advance,
+        "self._offset = max(self._offset, survey.low)",
+        "self._offset = max(self._offset, self._own_offset())",
     ),
     _mutant(
         "a deadline is looked at by nobody",

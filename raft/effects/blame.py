@@ -1,0 +1,91 @@
+"""When ``execute`` raises: is the resource down, or is one command at fault?
+
+An outage must not use up attempts, and a bad command must not be retried forever or fail its neighbours. So the
+commands of a batch that raised are retried one at a time, and an exception counts against a command only if it ran
+alone and the resource is otherwise working.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from ..core.errors import FenceError, Outcome, ResourceUnavailable
+from ..ports import Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, QueryableResource, Resource
+from .batch import checked_answer, is_definite, text_of
+from .bounds import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
+
+OUTAGES = (ResourceUnavailable, OSError)
+STRIKES = 3
+"""How often an apparent outage must single out a command before the command is blamed."""
+
+
+async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseException) -> AttemptOutcome | None:
+    """Examine a resource after an unexpected exception. Runs on the effects loop.
+
+    Returns the outcome of a single attempt if the resource's ledger decides it. Raises
+    :class:`ResourceUnavailable` if the resource cannot even report its fence.
+    """
+    try:
+        async with bounded(ANSWER_TIMEOUT_S, f"resource {resource.name!r}"):
+            await resource.fence()
+    except Exception as cause:
+        outcome = Outcome.RETRY if is_definite(error) else Outcome.UNKNOWN
+        raise ResourceUnavailable(text_of(error), outcome=outcome) from cause
+    if len(attempts) == 1 and resource.guarantee is Guarantee.FENCED and isinstance(resource, QueryableResource):
+        with suppress(Exception):  # The same command may break the query too.
+            async with bounded(ASK_TIMEOUT_S, f"resource {resource.name!r}"):
+                found, result = checked_answer(resource.name, await resource.query(attempts[0]))
+            if found is Found.APPLIED:
+                return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", True)
+            if found is Found.NOT_APPLIED and resource.absence_is_final and resource.refusal_tells:
+                return AttemptOutcome(AttemptStatus.RETRY, b"", text_of(error), False)
+    return None
+
+
+@dataclass(slots=True)
+class _Suspect:
+    successes: int
+    """Of its effect, when it last raised."""
+    strikes: int = 0
+
+
+class Suspects:
+    """The unfinished commands whose batches raised, by operation id, for one resource and tenure."""
+
+    def __init__(self) -> None:
+        self.isolated: set[str] = set()
+        """Commands that get a batch of their own."""
+        self._suspects: dict[str, _Suspect] = {}
+        self._successes: dict[str, int] = {}
+        """By effect: an outage may affect one table or endpoint only."""
+
+    def answered(self, attempts: Sequence[Attempt], outcomes: Sequence[AttemptOutcome]) -> None:
+        if self._suspects:
+            for attempt, outcome in zip(attempts, outcomes, strict=True):
+                if outcome.status == AttemptStatus.SUCCEEDED:
+                    self._successes[attempt.effect] = self._successes.get(attempt.effect, 0) + 1
+
+    def raised(self, attempts: Sequence[Attempt], error: BaseException) -> bool:
+        """Record a batch that raised. Returns whether its only command is at fault."""
+        if isinstance(error, FenceError):
+            return False
+        outage, alone, blamed = isinstance(error, OUTAGES), len(attempts) == 1, False
+        for attempt in attempts:
+            if not outage or attempt.operation_id in self._suspects:
+                self.isolated.add(attempt.operation_id)
+            successes = self._successes.get(attempt.effect, 0)
+            suspect = self._suspects.setdefault(attempt.operation_id, _Suspect(successes))
+            singled_out = alone and successes > suspect.successes
+            suspect.successes = successes
+            suspect.strikes += singled_out
+            blamed = singled_out and suspect.strikes >= STRIKES if outage else alone
+        return blamed
+
+    def forget(self, operation_id: str) -> None:
+        self._suspects.pop(operation_id, None)
+        self.isolated.discard(operation_id)
+
+    def __bool__(self) -> bool:
+        return bool(self._suspects)

@@ -1,0 +1,162 @@
+"""Every command ends, whatever its resource does, and an outage ends none."""
+
+import pytest
+
+from fencepost.raft.core.errors import Outcome, ResourceUnavailable
+from fencepost.raft.core.options import SECOND
+from fencepost.raft.effects.handlers import Retryable
+from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
+from fencepost.raft.ports import Guarantee
+
+from ..node.world import ResourceSpec, World
+
+QUICK = {"backoff_ns": SECOND // 20, "backoff_max_ns": SECOND // 5}
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise ValueError
+
+
+def poison(leader, error):
+    def watch(token, attempts):
+        if any(attempt.operation_id == "bad" for attempt in attempts):
+            raise error
+
+    leader.resource.watch = watch
+
+
+def busy(attempt):
+    raise Retryable("busy")
+
+
+def blocked(leader):
+    found = leader.effects.status()["ledger"]["blocked_lanes"]
+    return found["count"], [(each["id"], each["reason"], each["waiting"]) for each in found["lanes"]]
+
+
+@pytest.mark.parametrize("error", [RecursionError("deep"), Unprintable(), ValueError("\udc80")], ids=type)
+@pytest.mark.parametrize("lane", ["", "k"])
+def test_a_command_that_makes_execute_raise_dies_alone(error, lane):
+    with World(ResourceSpec(queryable=True)) as world:
+        leader = world.active_leader()
+        poison(leader, error)
+        world.submit(leader, "a", "bad", "b", lane=lane)
+        world.advance(3)
+        ended = [(each.state, each.failures) for each in leader.machine.in_order]
+        assert ended == [("succeeded", 0), ("dead", 4), ("succeeded", 0)]
+        world.check_store()
+
+
+@pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
+def test_it_ends_in_doubt_where_the_resource_cannot_be_queried(guarantee):
+    with World(ResourceSpec(guarantee=guarantee, policy=RetryPolicy(max_attempts=1))) as world:
+        leader = world.active_leader()
+        poison(leader, KeyError("x"))
+        world.submit(leader, "a", "bad", "b", lane="k")
+        world.advance(2)
+        assert leader.operation("a").state == "succeeded"
+        assert blocked(leader) == (1, [("bad", "in-doubt", 1)])
+
+
+def test_an_apparent_outage_counts_against_the_only_command_it_affects():
+    with World() as world:
+        leader = world.active_leader()
+        poison(leader, ResourceUnavailable("internal error", outcome=Outcome.RETRY))
+        world.submit(leader, "bad", "a")
+        for number in range(40):
+            assert world.done(leader, f"good-{number}")[0].state == "succeeded"
+            world.advance(0.1)
+        assert (leader.operation("bad").state, leader.operation("a").state) == ("dead", "succeeded")
+
+
+@pytest.mark.parametrize(
+    ("error", "down"), [(ResourceUnavailable("full"), False), (ConnectionError(), False), (RuntimeError(), True)]
+)
+def test_an_outage_spends_no_attempts(error, down):
+    spec = ResourceSpec(policy=RetryPolicy(max_attempts=1, **QUICK))
+    with World(spec) as world:
+        leader = world.active_leader()
+        leader.resource.executes_fail, spec.store.down = error, down
+        requests = world.submit(leader, "a", "b")
+        world.advance(10)
+        leader.resource.executes_fail, spec.store.down = None, False
+        assert [world.answer(request).state for request in requests] == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize("running", [False, True])
+@pytest.mark.parametrize("error", [ConnectionError(), ResourceUnavailable("lost", outcome=Outcome.UNKNOWN)])
+@pytest.mark.parametrize(
+    ("method", "finding", "state"),
+    [("cancel", "", "in-doubt"), ("resolve", "failed", "dead"), ("resolve", "done", "succeeded")],
+)
+def test_an_operator_stops_a_command_that_is_retried_without_end(method, finding, state, error, running):
+    with World() as world:
+        leader = world.active_leader()
+        leader.resource.executes_fail = error
+        world.submit(leader, "bad", "next", lane="k")
+        world.until(lambda: leader.operation("bad").attempt > 3 and leader.operation("bad").state != "dispatched")
+        if running:
+            leader.resource.hold_before = True
+            world.until(lambda: leader.resource.held)
+        request = world.call(leader, f"command.{method}", id="bad", note="checked", **{"as": finding})
+        world.advance(0.05)
+        leader.resource.hold_before = False
+        leader.resource.release()
+        world.until(lambda: leader.operation("bad").state == state and request in world.connection.replies)
+        leader.resource.executes_fail = None
+        world.advance(5)
+        assert leader.resource.batches == ([] if state == "in-doubt" else [["next"]])
+
+
+@pytest.mark.parametrize(("limit", "horizon_s", "failures"), [(None, 0, 10), (3, 5, 3), (None, 5, None)])
+def test_retries_end_at_the_limit_or_else_at_the_horizon(limit, horizon_s, failures):
+    policy, dispatch = RetryPolicy(max_attempts=limit, **QUICK), DispatchPolicy(on_dead=OnDead.BLOCK)
+    with World(ResourceSpec(effects={"credit": busy}, policy=policy, dispatch=dispatch)) as world:
+        for node in world.up():
+            node.resource.retry_horizon_ns = horizon_s * SECOND
+        leader = world.active_leader()
+        world.submit(leader, "a", "b", lane="k")
+        world.until(lambda: blocked(leader) == (1, [("a", "retrying", 1)]))
+        world.advance(6)
+        assert blocked(leader) == (1, [("a", "dead", 1)])
+        operation = leader.operation("a")
+        if failures:
+            assert operation.failures == failures
+        else:
+            assert (operation.finished_ns - operation.submitted_ns) // SECOND == horizon_s
+
+
+def test_all_blocked_lanes_are_counted_and_ten_are_listed():
+    with World() as world:
+        leader = world.active_leader()
+        for number in range(25):
+            world.submit(leader, f"c{number}", lane=f"k{number}", effect="misspelt")
+        world.advance(0.5)
+        count, lanes = blocked(leader)
+        assert (count, [reason for _, reason, _ in lanes]) == (25, ["unknown-effect"] * 10)
+
+
+def test_a_malformed_fence_is_an_error_of_the_resource():
+    async def malformed(*_):
+        return True
+
+    with World() as world:
+        for node in world.up():
+            node.resource.claim = node.resource.fence = malformed
+        leader = world.leader()
+        assert "gave True" in world.reply(leader, "resource.fences")["resources"]["ledger"]["error"]
+        assert "gave True" in leader.effects.status()["ledger"]["last_error"]
+
+
+def test_a_deposed_leader_revokes_its_token_at_the_resource():
+    revoked = []
+
+    async def revoke(token):
+        revoked.append(token)
+
+    with World() as world:
+        leader = world.active_leader()
+        leader.resource.revoke, token = revoke, leader.effects.token
+        world.isolate(leader.name)
+        world.until(lambda: revoked == [token])
