@@ -132,7 +132,7 @@ class ProposeRequest(NamedTuple):
 
 
 class AnswerStatus(IntEnum):
-    """What a submitter may hear (concepts: The four answers)."""
+    """What a submitter may hear (docs/lifecycle.md)."""
 
     DONE = 0
     REFUSED = 1
@@ -204,7 +204,7 @@ class Machine(Protocol):
 
 
 class Guarantee(StrEnum):
-    """What a resource can enforce (concepts: What can be promised depends on the resource)."""
+    """What a resource can enforce (docs/guarantees.md)."""
 
     FENCED = "fenced"
     """Checks token and operation id atomically with the effect. So a refusal says that no earlier attempt was applied
@@ -283,7 +283,7 @@ class Fence(NamedTuple):
 
 
 class Resource(Protocol):
-    """One protected outside thing with its own fence (concepts: The fencing token).
+    """One protected outside thing with its own fence (docs/guarantees.md).
 
     Methods run on the effects loop, never on the node's. ``claim`` and ``execute`` raise
     :class:`StaleLeader`, :class:`DuplicateGeneration`, :class:`WrongCluster` (nothing was applied)
@@ -304,7 +304,7 @@ class Resource(Protocol):
     @property
     def dedupes_by_place(self) -> bool:
         """Whether it does not keep for ever by its id what it has applied, so that an old operation is told from a new
-        one by its place alone (concepts: The fencing token). A command that is redriven has a new
+        one by its place alone (docs/guarantees.md). A command that is redriven has a new
         place: whether it was applied at the old one must be known before."""
 
     @property

@@ -1,5 +1,5 @@
 """What a client was told is committed stays in every later leader's log, with the same bytes, and is on every node in
-the end; and what it was told came of it is what came of it (concepts: The four answers)."""
+the end; and what it was told came of it is what came of it (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

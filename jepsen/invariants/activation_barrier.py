@@ -1,4 +1,4 @@
-"""Nothing outside is touched before a leader knows and holds everything (concepts: From winning an election to acting).
+"""Nothing outside is touched before a leader knows and holds everything (docs/lifecycle.md).
 
 No call in a term before its no-op is applied by the node that calls; no effect before the claim was granted at
 that resource and the take-over there is applied (S54), and none that leaves after the node has stopped leading.

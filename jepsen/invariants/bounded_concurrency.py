@@ -1,4 +1,4 @@
-"""No node has more effects under way at a resource than that takes (concepts: The life of a command)."""
+"""No node has more effects under way at a resource than that takes (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

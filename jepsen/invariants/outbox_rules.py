@@ -1,5 +1,5 @@
-"""What an entry of the outbox may do to operations, and what it must do, judged entry by entry (concepts: The life of
-a command; S31, S47).
+"""What an entry of the outbox may do to operations, and what it must do, judged entry by entry
+(docs/lifecycle.md).
 
 Where a rule itself is wrong, all replicas are wrong alike, and comparing their states does not show it. Here the
 rules stand a second time, as conditions instead of a machine, and a replay of the committed log is held against

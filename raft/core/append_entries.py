@@ -88,7 +88,7 @@ def _check_committed(state: RaftState, source: str, index: int, term: int) -> No
         raise CommittedConflict(
             f"entry {index} of term {own} is committed here, and {source}, the leader of term {state.current_term}, "
             f"has one of term {term} there: acknowledged entries were lost by others",
-            next_step="docs/operations.md, COMMITTED_CONFLICT",
+            next_step="fencepost explain COMMITTED_CONFLICT",
         )
 
 

@@ -174,7 +174,7 @@ class Raft(RaftState):
 
         Followers refuse their votes for at least that long after they heard from it, unless they
         restart and forget, or leadership is being handed over. It makes refusals at resources rare; it
-        is not the safety argument (concepts: From winning an election to acting).
+        is not the safety argument (docs/lifecycle.md).
         """
         return (
             self.role is Role.LEADER

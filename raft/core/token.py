@@ -1,4 +1,4 @@
-"""The fencing token: which generation of leadership is acting (concepts: The fencing token)."""
+"""The fencing token: which generation of leadership is acting (docs/guarantees.md)."""
 
 from __future__ import annotations
 

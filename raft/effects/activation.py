@@ -1,4 +1,4 @@
-"""From winning an election to acting, at one resource (concepts: From winning an election to acting).
+"""From winning an election to acting, at one resource (docs/lifecycle.md).
 
 FOLLOWER -> ELECTED -> RECOVERING -> FENCING -> ACTIVE -> DRAINING -> REVOKED
 """

@@ -1,4 +1,4 @@
-"""Authority to act: an object bound to one term (concepts: From winning an election to acting)."""
+"""Authority to act: an object bound to one term (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""What a resource that can be asked says about commands in doubt (concepts: What can be promised depends on the
-resource)."""
+"""What a resource that can be asked says about commands in doubt
+(docs/guarantees.md)."""
 
 from __future__ import annotations
 

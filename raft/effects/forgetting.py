@@ -1,4 +1,4 @@
-"""Has a resource give up what it keeps of operations that the cluster has forgotten (concepts: Operation ids).
+"""Has a resource give up what it keeps of operations that the cluster has forgotten (docs/guarantees.md).
 
 A resource recognises a repeat by the row that it keeps of the first one. A command that is remembered may be attempted
 again, so its row has to stay; of one that has ended and is forgotten nobody asks any more.

@@ -130,7 +130,7 @@ def judge(
     refusal_tells: bool = True,
     horizon_ns: int = 0,
 ) -> OutcomeRow:
-    """The outcome row for one attempt (concepts: The life of a command).
+    """The outcome row for one attempt (docs/lifecycle.md).
 
     ``suspended``: nothing starts there before the resource is claimed anew, so no pause is needed. ``unheard``:
     what was not attempted, or refused, may have been applied after all; the resource recognises it.

@@ -117,7 +117,7 @@ class DivergenceWatch:
                 f"and a majority of the voters ({holders}) has {finding.other.hex()} (machine of entry kind "
                 f"{finding.kind})",
                 next_step="keep its data directory for study, remove the node, and add a new one under a new name; "
-                "docs/operations.md, STATE_DIVERGED",
+                "fencepost explain STATE_DIVERGED",
             )
             self._loop.end_diverged(error)
             raise error

@@ -171,7 +171,7 @@ def _operation_violations(state: OutboxState, operation: Operation) -> Iterator[
         if operation.token is None or operation.attempt < 1:
             yield "dispatched without token or attempt"
         elif active is not None and operation.token < active.token:
-            # Activation takes over everything of a lower token, at once (concepts: From winning an election to acting).
+            # Activation takes over everything of a lower token, at once (docs/lifecycle.md).
             yield f"dispatched under {operation.token} while {active.token} is active"
     if operation.state is OperationState.CANCELLED and not operation.cancel_ns:
         yield "cancelled, and nobody has asked for it"

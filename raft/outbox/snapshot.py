@@ -258,7 +258,7 @@ def _check_terms(state: OutboxState, head: Head) -> None:
     if head.terms >= 0 and state.terms != head.terms:
         raise StateMiscounted(
             "outbox snapshot holds another state than the machine did that it was taken of: it does not add up",
-            next_step="take the snapshot of another node; docs/operations.md, STATE_DIVERGED",
+            next_step="take the snapshot of another node; fencepost explain STATE_DIVERGED",
         )
 
 

@@ -1,4 +1,4 @@
-"""The life of an operation as a table (concepts: The life of a command).
+"""The life of an operation as a table (docs/lifecycle.md).
 
 Every arrow of the state diagram stands here once, and an arrow that does not stand here does not
 happen: the machine looks the next state up, and a missing pair means that the log entry is a no-op
@@ -136,8 +136,8 @@ TAKE_OVER_BY_GUARANTEE: dict[str, Trigger] = {
     "keyed": Trigger.TAKE_OVER,
     "naked": Trigger.TAKE_OVER_NAKED,
 }
-"""What a guarantee makes of an attempt without an outcome (concepts: What can be promised depends on the
-resource). The keys are the values of ``raft.ports.Guarantee``."""
+"""What a guarantee makes of an attempt without an outcome
+(docs/guarantees.md). The keys are the values of ``raft.ports.Guarantee``."""
 
 if any(before in FINAL for arrows in TRANSITIONS.values() for before in arrows):
     raise AssertionError("a final state has an arrow out of it")

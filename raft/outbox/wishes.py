@@ -1,5 +1,5 @@
-"""What people want of commands that are in the log: cancelled, tried again, judged, given up (concepts: The life
-of a command). Each is an entry, and whether it can still be had is decided where it is applied.
+"""What people want of commands that are in the log: cancelled, tried again, judged, given up
+(docs/lifecycle.md). Each is an entry, and whether it can still be had is decided where it is applied.
 """
 
 from __future__ import annotations

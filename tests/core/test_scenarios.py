@@ -1,4 +1,4 @@
-"""The failures of docs/scenarios.md that the core alone can show, each with its right values."""
+"""The failures of tests/scenarios.md that the core alone can show, each with its right values."""
 
 from __future__ import annotations
 

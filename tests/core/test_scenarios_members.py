@@ -1,4 +1,4 @@
-"""The failures of docs/scenarios.md about changing members, each played by whole clusters of cores."""
+"""The failures of tests/scenarios.md about changing members, each played by whole clusters of cores."""
 
 from __future__ import annotations
 

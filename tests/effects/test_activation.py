@@ -1,4 +1,4 @@
-"""From winning an election to acting, and out of office again (concepts: From winning an election to acting)."""
+"""From winning an election to acting, and out of office again (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From committed command to committed outcome: crashes, retries, lanes, budgets (concepts: The life of a command)."""
+"""From committed command to committed outcome: crashes, retries, lanes, budgets (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients hear: four answers and no others, each exactly once (concepts: The four answers)."""
+"""What clients hear: four answers and no others, each exactly once (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
