@@ -235,6 +235,8 @@ class Attempt(NamedTuple):
 
 
 class AttemptStatus(IntEnum):
+    """How one attempt ended at its resource."""
+
     SUCCEEDED = 0
     FAILED = 1
     """Definitely not applied, and it never will be: do not retry."""

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import structlog
-
 from ..core.errors import FencepostError
 from ..core.errors import Outcome as OutcomeOf
 from ..core.token import FencingToken
+from ..logs import get_logger
 from ..outbox.codec import TIME_NS_MAX, OutcomeRow
 from ..outbox.operation import Operation
 from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found
@@ -25,7 +24,7 @@ RESULT_BYTES_MAX = 1 << 20
 ERROR_CHARACTERS_MAX = 1000
 
 _STATUSES = frozenset(AttemptStatus)
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 
 
 class Batch:
@@ -35,7 +34,7 @@ class Batch:
         "afterwards",
         "attempts",
         "beside",
-        "blamed",
+        "crashed",
         "operations",
         "outcomes",
         "raised",
@@ -52,8 +51,8 @@ class Batch:
         what it can promise."""
         self.raised = False
         """Its outcomes stand for an exception, which says nothing about earlier attempts."""
-        self.blamed = False
-        """Its only command made ``execute`` raise."""
+        self.crashed = False
+        """``execute`` raised something other than an outage, so retrying until the horizon would not help."""
         self.afterwards: list[Callable[[], None]] = []
         """Called once its outcomes are applied."""
         self.released = False

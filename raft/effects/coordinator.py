@@ -11,13 +11,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-import structlog
-
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.errors import FencepostError
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.token import FencingToken, token_json
+from ..logs import get_logger
 from ..outbox.codec import CANCEL, DISCARD, EXPIRY, REDRIVE, RESOLVE, OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine, SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
@@ -34,7 +33,7 @@ from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from .runtime import EffectsRuntime, GuardedRuntime
 from .tenure import NodeLoop, Tenure
 
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 
 
 WISHES = frozenset({CANCEL, REDRIVE, RESOLVE, DISCARD, EXPIRY})
@@ -256,6 +255,7 @@ class EffectsCoordinator:
                 "kind": resource.kind,
                 "guarantee": resource.guarantee.value,
                 "guarantee_reason": getattr(resource, "guarantee_reason", ""),
+                "effects": sorted(resource.effects),
                 "activation": ActivationState.FOLLOWER.value,
                 "required": self._activation_policies[name].required,
                 "token": None,

@@ -6,9 +6,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-import structlog
-
 from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
+from ..logs import get_logger
 from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.transitions import Verdict
@@ -23,7 +22,7 @@ from .proposing import Proposer, propose
 from .queue import DispatchQueue
 from .runtime import EffectsRuntime
 
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 
 
 class Executions:
@@ -209,7 +208,7 @@ class Dispatcher:
                 outcome = await diagnose(resource, batch.attempts, error)
                 if outcome is None:
                     raise
-                batch.blamed = True
+                batch.crashed = True
                 _LOG.warning("effect batch failed", resource=resource.name, error=text_of(error), commands=1)
                 return [outcome]
 
@@ -266,14 +265,11 @@ class Dispatcher:
         """What an exception from ``execute`` means for each attempt of the batch."""
         guarantee, text = self._resource.guarantee, text_of(error)
         _LOG.warning("effect batch failed", resource=self._resource.name, error=text, commands=len(batch.attempts))
-        batch.blamed = self._suspects.raised(batch.attempts, error)
+        blamed, outage = self._suspects.raised(batch.attempts, error), isinstance(error, OUTAGES)
+        batch.crashed = not outage
         if is_definite(error):
-            status = AttemptStatus.RETRY if batch.blamed else AttemptStatus.NOT_ATTEMPTED
-        elif (
-            batch.blamed
-            or guarantee is Guarantee.NAKED
-            or (guarantee is Guarantee.KEYED and isinstance(error, OUTAGES))
-        ):
+            status = AttemptStatus.RETRY if blamed else AttemptStatus.NOT_ATTEMPTED
+        elif blamed or guarantee is Guarantee.NAKED or (guarantee is Guarantee.KEYED and outage):
             status = AttemptStatus.UNKNOWN
         else:
             # The resource recognises a repeat, so no attempt need be spent.
@@ -307,7 +303,7 @@ class Dispatcher:
                 suspended=self._suspended,
                 unheard=batch.unheard or self._may_be_missing(operation, outcome, refusal_tells),
                 refusal_tells=refusal_tells,
-                horizon_ns=0 if batch.blamed else self._retry_horizon_ns,
+                horizon_ns=0 if batch.crashed else self._retry_horizon_ns,
             )
             for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
         ]

@@ -5,9 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-import structlog
-
 from ..core.errors import FenceError
+from ..logs import get_logger
 from ..outbox.codec import Resolve
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Finding
@@ -19,7 +18,7 @@ from .policy import RetryPolicy
 from .proposing import Proposer, propose
 from .runtime import EffectsRuntime
 
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 _IN_DOUBT = OperationState.IN_DOUBT
 
 

@@ -8,16 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import structlog
-
 from ..core.errors import FenceError
+from ..logs import get_logger
 from ..outbox.machine import OutboxMachine
 from ..ports import PrunableResource, Resource
 from .authority import Authority
 from .batch import text_of
 from .runtime import EffectsRuntime
 
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 
 ROUND = 256
 """Operations that the cluster forgets before its resources are told: a transaction for each of them would cost as much

@@ -10,14 +10,13 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple
 
-import structlog
-
 from ..core.token import FencingToken
+from ..logs import get_logger
 from ..outbox.codec import Outcome, OutcomeRow
 from .batch import in_parts
 from .proposing import Proposer, propose
 
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 
 LATE_ROWS_MAX = 10_000
 """Kept by one process; more than this many effects are hardly ever under way at once."""

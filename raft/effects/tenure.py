@@ -7,10 +7,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ParamSpec, Protocol
 
-import structlog
-
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader
 from ..core.token import FencingToken, token_json
+from ..logs import get_logger
 from ..outbox.codec import Activation, Election, OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import Operation
@@ -30,7 +29,7 @@ from .runtime import EffectsRuntime
 from .seat import Seat
 
 _P = ParamSpec("_P")
-_LOG = structlog.get_logger("fencepost.effects")
+_LOG = get_logger("fencepost.effects")
 
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0

@@ -13,13 +13,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-import structlog
-
 from ..core.entry import Entry, Snapshot
 from ..core.errors import AcknowledgedLost
 from ..core.events import Effects, Event, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
 from ..core.messages import Message
 from ..core.step import Raft
+from ..logs import get_logger
 from ..ports import Clock, LogStore, Transport
 from .applier import Applier
 from .applying import Applying
@@ -30,7 +29,7 @@ from .requests import Reads, Transfers
 from .snapshots import SnapshotKeeper
 from .waiters import Waiters
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 
 class EffectsCarrier:

@@ -11,16 +11,15 @@ from collections.abc import Callable
 from statistics import median_low
 from typing import Any, NamedTuple
 
-import structlog
-
 from ..core.events import Role
 from ..core.messages import ClockQuery, ClockReading, Message
 from ..core.options import SECOND
 from ..core.quorum import VoteResult, quorum_value, vote_result
 from ..core.step import Raft
+from ..logs import get_logger
 from ..ports import Clock
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 POLL_NS = 2 * SECOND
 FOLLOWER_POLL_NS = 10 * SECOND

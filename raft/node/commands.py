@@ -89,7 +89,7 @@ class CommandCalls:
             if not call.ended:
                 self._propose(call, operation, Cancel(operation.operation_id, tenure.token, absent, note), "cancelled")
 
-        tenure.ask(operation, heard)
+        tenure.ask(operation, call.contained(heard))
 
     def redrive(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``note``, ``not_applied`` (an operator's word), ``timeout_s``."""
@@ -117,7 +117,7 @@ class CommandCalls:
             else:
                 call.fail(_recognised_no_more(operation))
 
-        tenure.ask(operation, heard)
+        tenure.ask(operation, call.contained(heard))
 
     def discard(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``note``, ``timeout_s``."""
@@ -188,7 +188,7 @@ class CommandCalls:
         return SlowCall(self.loop, self._timers, reply, timeout_of(parameters), lambda: unknown(what, next_step))
 
     def _propose(self, call: SlowCall, operation: Operation, entry: OutboxEntry, word: str) -> None:
-        sink = _WishSink(call, operation, word)
+        sink = call.contained_sink(_WishSink(call, operation, word))
         self.loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), sink, (None,))
 
 

@@ -10,8 +10,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
 
-import structlog
-
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.errors import StateDiverged
@@ -19,10 +17,11 @@ from ..core.events import RoleChange, TransferBegun, TransferEnded
 from ..core.messages import MachineDigest, Message, StateDigest
 from ..core.options import SECOND
 from ..core.step import Raft
+from ..logs import get_logger
 from .applier import Applier
 from .digests import DigestLedger, Digests, Finding, Standing
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 REPEAT_NS = 5 * SECOND
 """A node's last point is told again after so long: to those who were away, or came back to it."""

@@ -10,14 +10,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-import structlog
-
 from ..core.errors import FencepostError, TransferRefused
 from ..core.events import Refused
+from ..logs import get_logger
 from .calls import Reply, SlowCall, SlowQuery, not_leader, refused_as, timeout_of, unknown
 from .loop import RaftLoop
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 DRAIN_S = 3.0
 """How long effects under way may hold up a transfer, at the most; half of the call's time where that is shorter."""
@@ -134,7 +133,7 @@ class _Transfer:
     def _ask(self) -> None:
         if not self._asked and not self._call.ended:
             self._asked = True
-            self._calls.loop.transfer_leadership(self._target, self)
+            self._calls.loop.transfer_leadership(self._target, self._call.contained_sink(self))
 
     def done(self, leader: str, term: int) -> None:
         self._end_drain()

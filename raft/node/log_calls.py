@@ -6,15 +6,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import structlog
-
 from ..core.entry import Entry
 from ..core.errors import CommandInvalid, FencepostError, NotFound
-from .calls import Reply, SlowQuery
+from ..logs import get_logger
+from .calls import Reply, SlowQuery, contained
 from .loop import RaftLoop
 from .runner import BlockingRunner
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 PAGE_ENTRIES = 1000
 PAGE_BYTES = 4 << 20
@@ -53,7 +52,7 @@ class LogCalls:
         else:
             # What is committed may still wait to be written, with the disk holding what it takes the place of.
             work = partial(self._read, start, min(end, raft.durable_index), PAGE_BYTES)
-            self._runner.run(work, self._loop.guarded(answer))
+            self._runner.run(work, contained(reply, answer))
 
     def _answer(
         self, reply: Reply, first: int, committed: int, entries: list[Entry] | None, error: BaseException | None

@@ -12,8 +12,6 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, ParamSpec
 
-import structlog
-
 from ..core.configuration import Change
 from ..core.errors import FencepostError, StateDiverged, StorageError
 from ..core.events import (
@@ -37,6 +35,7 @@ from ..core.events import (
 )
 from ..core.messages import ClockQuery, ClockReading, Message, StateDigest
 from ..core.step import Raft
+from ..logs import get_logger
 from ..measures import Seconds
 from ..ports import Clock, LogStore
 from .applier import Applier
@@ -50,7 +49,7 @@ from .timer import LoopTimer
 from .waiters import ProposalSink
 
 _P = ParamSpec("_P")
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 WRITES_UNDER_WAY_MAX = 2
 """Proposals wait while this many writes of the leader are under way (group commit)."""

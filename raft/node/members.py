@@ -154,7 +154,7 @@ class _Drive:
 
     def next_step(self) -> None:
         self._committing = True
-        self._loop.change_configuration([self._steps[self._done]], self)
+        self._loop.change_configuration([self._steps[self._done]], self._call.contained_sink(self))
 
     # -- ChangeSink -------------------------------------------------------------------------------
 

@@ -12,8 +12,6 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, Protocol
 
-import structlog
-
 from ..core.entry import Snapshot
 from ..core.errors import NotFound, StorageError, StorageFull
 from ..core.events import (
@@ -28,11 +26,12 @@ from ..core.events import (
     StoreChunk,
 )
 from ..core.messages import Message
+from ..logs import get_logger
 from ..ports import SnapshotStore
 from .applier import Applier, PreparedState
 from .runner import BlockingRunner, Completion
 
-_LOG = structlog.get_logger("fencepost.node")
+_LOG = get_logger("fencepost.node")
 
 
 class KeeperLoop(Protocol):

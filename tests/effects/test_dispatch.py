@@ -428,10 +428,11 @@ def test_s53_dead_endpoint_through_failovers_is_called_within_its_budget() -> No
 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
-def test_s53_a_handler_that_always_raises_makes_no_storm(guarantee: Guarantee) -> None:
+@pytest.mark.parametrize("error", [ZeroDivisionError("bug"), ConnectionError()])
+def test_s53_a_handler_that_always_raises_makes_no_storm(guarantee: Guarantee, error: Exception) -> None:
     with World(ResourceSpec(guarantee=guarantee), seed=17) as world:
         leader = world.active_leader()
-        leader.resource.executes_fail = ZeroDivisionError("bug")
+        leader.resource.executes_fail = error
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.advance(10.0)
         assert 2 <= len(world.logged("effect batch failed")) <= 40

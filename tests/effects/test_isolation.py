@@ -147,6 +147,6 @@ def test_a_queue_that_stands_behind_poison_would_be_seen(monkeypatch: pytest.Mon
     """Without pauses poison is tried in every batch, and fills it."""
     monkeypatch.setattr(queue, "due_of", lambda operation: 0)
     alone_s = beside_poison(0)
-    monkeypatch.setattr(queue.DispatchQueue, "take", lambda self, limit, take=queue.DispatchQueue.take: take(self, 4))
+    monkeypatch.setattr(queue.DispatchQueue, "take", lambda self, *_, take=queue.DispatchQueue.take: take(self, 4))
     with pytest.raises(AssertionError):
         assert beside_poison(20) / alone_s < NOTICED

@@ -56,6 +56,7 @@ class Script:
         self.role, self.transfer, self.is_busy = Role.FOLLOWER, None, False
         self.pending_writes: Sequence[object] = ()
         self.last_leader_contact = 0
+        self.configuration, self.peers = MEMBERS, []
 
     def step(self, event: Event) -> Effects:
         self.taken.append(event)

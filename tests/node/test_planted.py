@@ -74,7 +74,7 @@ FAULTS = [
     Fault(
         "claim skipped (S54)",
         Tenure._claim,
-        "return await resource.claim(token, holder)",
+        "return checked_fence(name, await resource.claim(token, holder))",
         "return None",
         activation.test_s54_no_call_before_the_no_op_is_applied_and_the_claim_stands,
     ),
@@ -230,7 +230,7 @@ FAULTS = [
         policy.judge,
         "elif status == AttemptStatus.NOT_ATTEMPTED and error and not suspended:",
         "elif False:",
-        lambda: dispatch.test_s53_a_handler_that_always_raises_makes_no_storm(Guarantee.FENCED),
+        lambda: dispatch.test_s53_a_handler_that_always_raises_makes_no_storm(Guarantee.FENCED, ConnectionError()),
     ),
     Fault(
         "take-over skipped (S50)",

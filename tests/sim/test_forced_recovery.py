@@ -33,8 +33,8 @@ def test_the_leader_of_the_old_incarnation_is_refused_and_that_of_the_new_one_is
         assert old.leads, "two of three of its voters are there, and nobody has told them"
         # Whoever is asked, the old leader carries out nothing any more.
         at = old.raft.current_term
-        for number in range(3):
-            world.client().submit(f"after-{number}", payload=b'{"x":1}')
+        for number, asked in enumerate(world.names):
+            world.client().submit(f"after-{number}", payload=b'{"x":1}', at=asked)
         world.run_for(3 * SECOND)
         [store] = [outside.store for outside in world.resources.values()]
         refused = [row for row in store.refusals if row.token == FencingToken(1, at)]

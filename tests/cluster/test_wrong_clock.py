@@ -1,0 +1,32 @@
+"""A real node leads with its wall clock 40 days off."""
+
+import time
+
+import pytest
+
+from fencepost.cli.local_cluster import node_command, until
+
+from .support import credit
+
+pytestmark = pytest.mark.servers
+
+
+@pytest.mark.parametrize("days", [40, pytest.param(-40, marks=pytest.mark.endure)])
+async def test_ids_and_deadlines_survive_a_leader_with_a_wrong_clock(make_cluster, days):
+    wrong = f"import time; time.time_ns = lambda real=time.time_ns: real() + {days} * 86_400 * 10**9"
+    cluster = make_cluster(commands={"n1": node_command(wrong)})
+    cluster.start("n2", "n3")
+    async with cluster.client() as client:
+        await client.submit(credit("first"))
+        cluster.start("n1")
+        await cluster.caught_up((await cluster.ready())["applied_index"])
+        await client.call("cluster.transfer_leader", {"target": "n1"})
+        await cluster.ready(besides=["n2", "n3"])
+        timed = credit("timed")._replace(not_before_ns=time.time_ns() + 10**8, deadline_ns=time.time_ns() + 600 * 10**9)
+        assert (await client.submit(timed)).state == "succeeded"
+        assert (await client.submit(credit("first"))).replayed
+
+    async def alarm():
+        return any(line["event"] == "clock skew" and line["nodes"] == ["n1"] for line in cluster.log_lines("n1"))
+
+    await until(alarm, within_s=30, what="the skew alarm")
