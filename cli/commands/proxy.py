@@ -39,7 +39,9 @@ def proxy(ctx: click.Context, path: Path, check: bool) -> None:
         render.line(f"{path}: ok")
         return
     configure_logging(
-        "debug" if current_session().settings.verbose else settings.log_level, colored=render.colored(sys.stderr)
+        "debug" if current_session().settings.verbose else settings.log_level,
+        colored=render.colored(sys.stderr),
+        server=True,
     )
 
     async def run() -> int:

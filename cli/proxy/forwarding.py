@@ -17,8 +17,6 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-import structlog
-
 from ...raft.core.errors import (
     Busy,
     CommandInvalid,
@@ -34,12 +32,13 @@ from ...raft.core.errors import (
 from ...raft.core.token import FencingToken
 from ...raft.effects.modes import FenceMode
 from ...raft.effects.resources.http_client import HttpClient, NoAnswer, NotSent, Reply
+from ...raft.logs import get_logger
 from ...transport.http_problem import HttpAnswer, json_answer, problem_of
 from ...transport.http_server import HttpRequest
 from .marks import Bearer, Marks, MarkState, Stored
 from .writer import Writer
 
-_LOG = structlog.get_logger("fencepost.proxy")
+_LOG = get_logger("fencepost.proxy")
 
 PROXY_HEADER = "X-Fencepost-Proxy"
 """Only on answers of the proxy's own: the code of what it says. The API's own are never taken for one of these."""

@@ -7,15 +7,14 @@ import signal
 import time
 from collections.abc import Mapping
 
-import structlog
-
 from ...raft.effects.resources.http_client import HttpClient
+from ...raft.logs import get_logger
 from ...transport.http_server import HttpServer
 from .forwarding import FencedProxy
 from .marks import Marks
 from .settings import ProxySettings
 
-_LOG = structlog.get_logger("fencepost.proxy")
+_LOG = get_logger("fencepost.proxy")
 
 
 async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> int:

@@ -14,10 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
-import structlog
-
 from ...core.errors import ConfigurationError, FenceError, FencepostError, Outcome, ResourceUnavailable, WrongCluster
 from ...core.token import FencingToken
+from ...logs import get_logger
 from ...outbox.codec import canonical_json
 from ...ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
 from .asking import UNTOLD, still_holds
@@ -33,7 +32,7 @@ __all__ = ["FileEffect", "FileResource"]
 
 T = TypeVar("T")
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 class FileResource:

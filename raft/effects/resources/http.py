@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import ClassVar
 
 import msgspec
-import structlog
 
 from ...core.errors import ConfigurationError, ModeRefused, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
+from ...logs import get_logger
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ..modes import OFF, FenceMode, ModeReport, check_step
 from .http_answer import StoredErrors, outcome_of
@@ -30,7 +30,7 @@ __all__ = ["HttpEffect", "HttpResource"]
 
 _HOUR_NS = 3_600_000_000_000
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 class HttpResource:

@@ -13,10 +13,9 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
-import structlog
-
 from ...core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
+from ...logs import get_logger
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from . import redis_script as script
 from .asking import UNTOLD, answer, still_holds
@@ -27,7 +26,7 @@ from .redis_effect import NotBindable, RedisEffect, Template, result_json
 
 __all__ = ["RedisEffect", "RedisResource"]
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 _SHA1S = {
     text: hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest() for text in (script.SCRIPT, script.QUERY)

@@ -13,10 +13,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, TypeVar
 
 import msgspec
-import structlog
 
 from ...core.errors import ConfigurationError, FenceError, ResourceUnavailable
 from ...core.token import FencingToken
+from ...logs import get_logger
 from ...ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
 from .asking import UNTOLD, still_holds
 from .bounded_ledger import BoundedLedger
@@ -37,7 +37,7 @@ FORMAT = 1
 RECORD_BYTES = 300
 """About what one more operation adds to the ledger, until the oldest is forgotten for it."""
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 class _Stored(msgspec.Struct, forbid_unknown_fields=True):
