@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ..raft.effects.resources.http_answer import CONFLICTS
 from ..raft.effects.resources.http_effect import METHODS
 from ..raft.ports import Guarantee
 from .config_resources import VARIABLE, ResourceSettings
@@ -105,7 +106,9 @@ class HttpEffectConfiguration:
     name: str
     path: str = setting("path", TEXT, "added to the resource's url; {names} are fields of the payload")
     method: str = setting("method", choice(*METHODS), "the request's method", default="POST")
-    body: str = setting("body", TEXT, "the same for the body; the payload if empty", default="")
+    body: str = setting(
+        "body", TEXT, "a template whose values are escaped for content_type; the payload if empty", default=""
+    )
     content_type: str = setting("content_type", TEXT, "what the body is", default="application/json")
     query: str = setting(
         "query", TEXT, "a path that says with GET whether {operation_id} was applied; 404 says it was not", default=""
@@ -138,9 +141,15 @@ class HttpResourceConfiguration(ResourceSettings):
     )
     stored_errors: int = setting(
         "stored_errors",
-        count(1, 1000),
-        "equal answers of 500 in a row that are taken for one that the API keeps under the key",
-        default=3,
+        count(0, 1000),
+        "identical 500 answers in a row that put a command in doubt; with 0, only one marked Idempotent-Replayed does",
+        default=0,
+    )
+    conflict: str = setting(
+        "conflict",
+        choice(*CONFLICTS),
+        "what 409 means: the same key is being processed, not applied this time, refused for good, or applied earlier",
+        default="in-progress",
     )
     proxied: bool = setting(
         "proxied",

@@ -94,7 +94,7 @@ def _check_url(document: Document, table: Mapping[str, Any], path: list[str], ke
         return
     try:
         parts = urlsplit(url)
-        host, secret = parts.hostname, "@" in parts.netloc
+        host, secret, _ = parts.hostname, "@" in parts.netloc, parts.port  # An invalid port raises.
     except ValueError:
         document.problem([*path, key], "not an address")
         return
@@ -134,7 +134,7 @@ def check_store(
             warnings.append(f"resources.{name}.path: the folder {resource.path.parent} does not exist yet")
         return
     if find_spec("httpx") is None:
-        warnings.append(f"resources.{name}: httpx is not installed:  pip install 'fencepost[{resource.kind}]'")
+        warnings.append(f"resources.{name}: httpx is not installed:  pip install '/path/to/fencepost[{resource.kind}]'")
     if isinstance(resource, HttpResourceConfiguration):
         host = urlsplit(resource.url).hostname or ""
         local = host == "localhost" or host.startswith("127.") or host == "::1"
@@ -191,6 +191,7 @@ def make_store(name: str, settings: StoreConfiguration, cluster_id: str, environ
         key_quotes=settings.key_quotes,
         horizon_ns=settings.horizon_ns,
         stored_errors=settings.stored_errors,
+        conflict=settings.conflict,
         proxied=settings.proxied,
         concurrency=settings.concurrency,
         connect_ns=settings.connect_timeout_ns,

@@ -31,7 +31,8 @@ from ...raft.core.errors import (
 )
 from ...raft.core.token import FencingToken
 from ...raft.effects.modes import FenceMode
-from ...raft.effects.resources.http_client import HttpClient, NoAnswer, NotSent, Reply
+from ...raft.effects.resources.http_answer import is_busy
+from ...raft.effects.resources.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from ...raft.logs import get_logger
 from ...transport.http_problem import HttpAnswer, json_answer, problem_of
 from ...transport.http_server import HttpRequest
@@ -45,8 +46,6 @@ PROXY_HEADER = "X-Fencepost-Proxy"
 OWN_PATH = "/.fencepost/"
 """What is asked of the proxy itself. Never passed on."""
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-NOT_DONE = frozenset({401, 407, 408, 425, 429})
-"""An API that says one of these has certainly not done it: the same id may be sent again."""
 
 _TOKEN = re.compile(r"([0-9]{1,19})\.([0-9]{1,19})")
 _HOP_BY_HOP = frozenset(
@@ -153,7 +152,7 @@ class FencedProxy:
         try:
             reply = await self._send(request)
         except NotSent as error:
-            raise ResourceUnavailable(f"the API cannot be reached: {error}") from error
+            raise _not_sent(error) from error
         except NoAnswer as error:
             raise OutcomeUnknown(f"{_NO_ANSWER} ({error})") from error
         return _answer_of(self._stored(reply))
@@ -208,12 +207,13 @@ class FencedProxy:
             reply = await self._send(request)
         except NotSent as error:
             await self._settled(operation_id, lambda: self._marks.released(operation_id))
-            raise ResourceUnavailable(f"the API cannot be reached, nothing was sent: {error}") from error
+            raise _not_sent(error) from error
         except NoAnswer as error:
             await self._settled(operation_id, lambda: self._marks.lost(operation_id))
             raise OutcomeUnknown(f"{_NO_ANSWER} ({error})", next_step="ask the API whether it was done") from error
         stored = self._stored(reply)
-        if reply.status in NOT_DONE:
+        if reply.status in (401, 407) or is_busy(reply):
+            # The API has certainly not done it: the same id may be sent again.
             settle = partial(self._marks.released, operation_id)
         elif self._keyed and (reply.status == 409 or reply.status >= 500):
             # The API knows of the key what we do not: its next answer under it is as good as this one.
@@ -277,6 +277,12 @@ _STATUS: tuple[tuple[type[FencepostError], int], ...] = (
     (ResourceUnavailable, 503),
     (NotFound, 404),
 )
+
+
+def _not_sent(error: NotSent) -> FencepostError:
+    if isinstance(error, InvalidRequest):
+        return CommandInvalid(f"nothing was sent: {error}")
+    return ResourceUnavailable(f"the API cannot be reached, nothing was sent: {error}")
 
 
 def _refusal(error: FencepostError) -> HttpAnswer:

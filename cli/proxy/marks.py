@@ -20,6 +20,7 @@ import msgspec
 from ...raft.core.errors import ConfigurationError, FenceError, FencepostError, OperationIdReused
 from ...raft.core.token import FencingToken
 from ...raft.effects.modes import FenceMode
+from ...raft.effects.resources.http_secrets import origin
 from ...raft.effects.resources.ledger import StoredFence, check_fence
 
 FORMAT = 1
@@ -132,6 +133,7 @@ class Marks:
         try:
             connection.execute("PRAGMA journal_mode=WAL")
             connection.execute("PRAGMA synchronous=FULL")
+            connection.execute("PRAGMA fullfsync=ON")
             connection.execute("BEGIN IMMEDIATE")
             for statement in _SCHEMA:
                 connection.execute(statement)
@@ -158,7 +160,7 @@ class Marks:
             raise ConfigurationError(f"{path} is of format {version}; this version knows {FORMAT}")
         if (resource, cluster, before) != (self._resource, self._cluster, upstream):
             raise ConfigurationError(
-                f"{path} is the fence of {resource!r} at {before}, for cluster {cluster!r}",
+                f"{path} is the fence of {resource!r} at a URL under {origin(before)}, for cluster {cluster!r}",
                 next_step="a fence belongs to its API; give another API another file",
             )
         if FenceMode(mode).rank > self.mode.rank:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Mapping
 
 from ...raft.effects.resources.http_client import HttpClient
+from ...raft.effects.resources.http_secrets import origin
 from ...raft.logs import get_logger
 from ...transport.http_server import HttpServer
 from .forwarding import FencedProxy
@@ -56,7 +57,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         _LOG.info(
             "proxy started",
             listen=server.address,
-            upstream=settings.upstream,
+            upstream=origin(settings.upstream),
             mode=marks.mode.value,
             left_in_doubt=marks.left_in_doubt,
         )

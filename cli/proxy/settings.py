@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.effects.modes import FenceMode
+from ...raft.values import InvalidValue, decode_text
 from ..config_resources import VARIABLE
 from ..settings import ADDRESS, BOOL, DURATION, NAME, PATH, TEXT, Document, choice, setting, size
 
@@ -68,8 +69,8 @@ def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
     """Read `[proxy]` of ``path``; other tables may be a node's. Raises :class:`ConfigurationError`, naming each
     problem with its line."""
     try:
-        text = path.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
+        text = decode_text(path.read_bytes())
+    except (OSError, InvalidValue) as error:
         raise ConfigurationError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from error
     document = Document(str(path), text, path.absolute().parent)
     if not document.problems and "proxy" not in document.root:

@@ -14,6 +14,7 @@ import msgspec
 from ...core.errors import FencepostError, WrongCluster
 from ...core.token import FencingToken
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus
+from ..release import check_release
 from .asking import answer
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
 from .outcomes import BEHIND, Known, replay, superseded
@@ -118,6 +119,13 @@ class BoundedLedger:
         stored.claims_forgotten += surplus
         del stored.claims[:surplus]
         return True
+
+    def release(self, cluster: str, token: FencingToken, holder: str, owner: str, now_ns: int) -> bool:
+        """Replace the ledger of ``owner`` with an empty one of ``cluster``; see :func:`..release.check_release`."""
+        if not check_release(self._resource, self.fence, cluster, owner):
+            return False
+        self._stored, self._lanes, self._floor, self._known = _Stored(), {}, (0, 0), {}
+        return self.pass_fence(cluster, token, holder, now_ns)
 
     def refuse(
         self, token: FencingToken, holder: str, attempts: Sequence[Attempt], error: FencepostError, now_ns: int

@@ -69,7 +69,7 @@ class CompareAndSet:
         lost = ""
         for number in range(1, TRIES_MAX + 1):
             if found is None:
-                found, fresh = await self._read(lost), True
+                found, fresh = await _after(lost, self._document.read()), True
             try:
                 data, answer = decide(found.data)
             except Exception:
@@ -84,12 +84,12 @@ class CompareAndSet:
                 self._last = found
                 return answer
             try:
-                version = await self._document.replace(data, found.version)
+                version = await _after(lost, self._document.replace(data, found.version))
             except Conflict:
                 found = None
             except AnswerLost as error:
                 lost = str(error) or type(error).__name__
-                found, fresh = await self._read(lost), True
+                found, fresh = await _after(lost, self._document.read()), True
                 if found.data == data:
                     self._last = found
                     return answer
@@ -103,14 +103,15 @@ class CompareAndSet:
             outcome=Outcome.UNKNOWN if lost else Outcome.RETRY,
         )
 
-    async def _read(self, lost: str) -> Versioned:
-        try:
-            return await self._document.read()
-        except ResourceUnavailable as error:
-            if lost:
-                # Whether the lost write was made is open, whatever the reading says of itself.
-                raise ResourceUnavailable(error.message, next_step=error.next_step, outcome=Outcome.UNKNOWN) from error
-            raise
+
+async def _after(lost: str, request: Awaitable[T]) -> T:
+    """After a write whose answer was ``lost``, no failed request proves that nothing was written."""
+    try:
+        return await request
+    except ResourceUnavailable as error:
+        if lost:
+            raise ResourceUnavailable(error.message, next_step=error.next_step, outcome=Outcome.UNKNOWN) from error
+        raise
 
 
 async def _pause(number: int) -> None:

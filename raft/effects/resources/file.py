@@ -17,14 +17,15 @@ from typing import ClassVar, TypeVar
 from ...core.errors import ConfigurationError, FenceError, FencepostError, Outcome, ResourceUnavailable, WrongCluster
 from ...core.token import FencingToken
 from ...logs import get_logger
-from ...outbox.codec import canonical_json
 from ...ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+from ...values import encode
+from ..release import check_release
 from .asking import UNTOLD, still_holds
 from .file_calls import Calls
 from .file_effect import FileEffect, Plan, Step, Waits
 from .file_state import State
 from .file_store import FileStore
-from .ledger import check_kept
+from .ledger import StoredFence, check_kept
 from .outcomes import failed, succeeded, unknown_effect, waits
 from .payload_template import NotBindable
 
@@ -109,6 +110,13 @@ class FileResource:
         stored = (await self._call(self._store.load)).ledger.fence
         return None if stored is None else Fence(stored.token, stored.holder)
 
+    async def foreign_fence(self) -> StoredFence | None:
+        stored = (await self._call(self._store.load)).ledger.fence
+        return stored if stored and stored.cluster != self._cluster_id else None
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        return await self._call(lambda: self._release(token, holder, owner))
+
     async def close(self) -> None:
         """Let what is under way end. Safe to call twice."""
         thread, self._thread = self._thread, None
@@ -148,6 +156,17 @@ class FileResource:
         self._claimed, self._holder = token, holder
         return before
 
+    def _release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        def decide(state: State, _: Plan) -> tuple[bool, bool]:
+            released = state.ledger.release(self._cluster_id, token, holder, owner, self._time_ns())
+            if released:
+                self._store.forget_refusals()
+            return released, released
+
+        # Checked first as well, so that no epoch is revoked for a release that will not happen.
+        wanted = check_release(self.name, self._store.load().ledger.fence, self._cluster_id, owner)
+        return wanted and self._store.change(token, holder, decide, owner)
+
     def _query(self, attempt: Attempt) -> Answered:
         state = self._store.load()
         claimed, fence = self._claimed, state.ledger.fence
@@ -171,7 +190,7 @@ class FileResource:
         if steps is None:
             return unknown_effect(attempt)
         try:
-            return succeeded(canonical_json({"files": plan.add(steps, attempt)}))
+            return succeeded(encode({"files": plan.add(steps, attempt)}))
         except NotBindable as reason:
             return failed(reason)
         except Waits as reason:

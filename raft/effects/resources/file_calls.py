@@ -5,6 +5,8 @@ from __future__ import annotations
 import fcntl
 import os
 
+from ...fsync import fsync
+
 DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -35,7 +37,7 @@ class Calls:
         """Make or replace a file of our own, and sync it."""
         with open(path, "wb", buffering=0) as file:
             _write_all(file.fileno(), data, 0)
-            os.fsync(file.fileno())
+            fsync(file.fileno())
 
     def append(self, path: str, data: bytes) -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
@@ -53,14 +55,14 @@ class Calls:
             if size < offset:
                 raise OSError(f"it holds {size} bytes and should hold {offset}")
             _write_all(descriptor, data, offset)
-            os.fsync(descriptor)
+            fsync(descriptor)
         finally:
             os.close(descriptor)
 
     def sync_folder(self, path: str) -> None:
         descriptor = self.open_folder(path)
         try:
-            os.fsync(descriptor)
+            fsync(descriptor)
         finally:
             os.close(descriptor)
 
@@ -69,7 +71,7 @@ class Calls:
         return os.open(path, DIRECTORY, dir_fd=at)
 
     def sync(self, descriptor: int) -> None:
-        os.fsync(descriptor)
+        fsync(descriptor)
 
     def lock(self, path: str) -> int:
         """Take an advisory lock, without waiting, until the descriptor is closed. Raises BlockingIOError."""

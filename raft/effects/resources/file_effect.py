@@ -12,6 +12,7 @@ from typing import Any
 from ...core.errors import ConfigurationError
 from ...ports import Attempt
 from .file_calls import Calls
+from .payload_escaping import document, file_name
 from .payload_template import NotBindable, Template, Values
 
 STATE_FOLDER = ".fencepost"
@@ -41,8 +42,10 @@ class Step:
             if len(words) not in (2, 3) or words[0] not in OPERATIONS:
                 raise ValueError(f"it is not one of {', '.join(OPERATIONS)} with a path and a content: {shown!r}")
             self.appends = words[0] == "append"
-            self._path = Template(words[1])
-            self._content = Template(words[2] if len(words) == 3 else "{payload}")
+            self._path = Template(words[1], file_name)
+            self._content = Template(
+                words[2] if len(words) == 3 else "{payload}", document(os.path.splitext(words[1])[1])
+            )
             if words[1].startswith("/") or ".." in words[1].split("/"):
                 raise ValueError(f"{words[1]!r} leads out of the folder")
         except ValueError as error:
@@ -85,6 +88,7 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
                 below = calls.open_folder(folder, descriptor)
             except FileNotFoundError:
                 if not create:
+                    _check_writable(".", descriptor)
                     os.close(descriptor)
                     return None
                 make_folder(calls, folder, descriptor)
@@ -95,6 +99,12 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
         os.close(descriptor)
         raise
     return descriptor, name
+
+
+def _check_writable(name: str, at: int) -> None:
+    """Checked before the commit: afterwards, a file that cannot be written holds up the whole resource."""
+    if not os.access(name, os.W_OK, dir_fd=at, effective_ids=True):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
 
 def make_folder(calls: Calls, folder: str, at: int) -> None:
@@ -168,11 +178,15 @@ class Plan:
             try:
                 if os.fstat(descriptor).st_dev != self.device:
                     raise NotBindable(f"{path!r} is on another file system")
+                extends = path in self.lines and os.access(name, os.F_OK, dir_fd=descriptor)
+                _check_writable(name if extends else ".", descriptor)
                 there = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
             finally:
                 os.close(descriptor)
         except FileNotFoundError:
             return None
+        except PermissionError as error:
+            raise Waits(f"{path!r} cannot be written: {error.strerror}") from error
         except OSError as error:
             if error.errno not in (errno.ELOOP, errno.ENOTDIR, errno.ENAMETOOLONG):
                 raise

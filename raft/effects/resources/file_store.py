@@ -102,15 +102,18 @@ class FileStore:
 
     # -- one step ------------------------------------------------------------------------------------
 
-    def change(self, token: FencingToken, holder: str, decide: Callable[[State, Plan], tuple[bool, T]]) -> T:
+    def change(
+        self, token: FencingToken, holder: str, decide: Callable[[State, Plan], tuple[bool, T]], owner: str = ""
+    ) -> T:
         """Let ``decide`` change the state and plan effects, and commit both if it says so.
 
+        ``owner`` is another cluster whose ledger is being released: its epochs are revoked whatever their tokens.
         Raises what ``decide`` raises, :class:`FenceError`, :class:`ResourceUnavailable` and OSError.
         """
         epoch = Epoch(token, self._cluster, holder)
         for _ in range(TRIES_MAX):
             try:
-                fresh = self._enter(epoch)
+                fresh = self._enter(epoch, owner)
                 with self._locked(epoch):
                     return self._change(epoch, decide, fresh)
             except Revoked:
@@ -196,7 +199,7 @@ class FileStore:
 
     # -- epochs --------------------------------------------------------------------------------------
 
-    def _enter(self, mine: Epoch) -> bool:
+    def _enter(self, mine: Epoch, owner: str) -> bool:
         """Make sure that this leader's epoch is there and no lower one is; whether anything was done for it.
 
         First make one's own, then look at the others: of two leaders that do so at once, at least one sees the
@@ -204,7 +207,7 @@ class FileStore:
         """
         if self._entered == mine:
             return False
-        self._check(mine, self.load().ledger.fence)
+        self._check(mine, self.load().ledger.fence, owner)
         path = self._at("epochs", mine.name)
         with contextlib.suppress(FileExistsError):
             self._calls.mkdir(path)
@@ -215,7 +218,7 @@ class FileStore:
             if other is None or other == mine:
                 continue
             try:
-                rises = self._check(mine, StoredFence(self._resource, other.cluster, other.token, other.holder))
+                rises = self._check(mine, StoredFence(self._resource, other.cluster, other.token, other.holder), owner)
             except FenceError:
                 self._remove(mine.name)
                 raise
@@ -229,7 +232,9 @@ class FileStore:
         self._entered = mine
         return True
 
-    def _check(self, mine: Epoch, stored: StoredFence | None) -> bool:
+    def _check(self, mine: Epoch, stored: StoredFence | None, owner: str) -> bool:
+        if stored is not None and stored.cluster == owner:
+            return True
         return check_fence(self._resource, stored, self._cluster, mine.token, mine.holder)
 
     def _remove(self, name: str) -> None:
@@ -293,6 +298,11 @@ class FileStore:
             if os.path.exists(path) and os.stat(path).st_size > REFUSALS_BYTES_MAX:
                 self._calls.rename(path, path + ".before")
             self._calls.append(path, json.dumps(row).encode() + b"\n")
+
+    def forget_refusals(self) -> None:
+        for name in ("refusals", "refusals.before"):
+            with contextlib.suppress(FileNotFoundError):
+                self._calls.unlink(self._at(name))
 
     def refusals(self) -> list[list[object]]:
         try:

@@ -7,21 +7,24 @@ again that may have been sent before.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import ClassVar
+from urllib.parse import urljoin
 
 import msgspec
 
 from ...core.errors import ConfigurationError, ModeRefused, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
-from ...logs import get_logger
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from ...values import parse
 from ..modes import OFF, FenceMode, ModeReport, check_step
-from .http_answer import StoredErrors, outcome_of
-from .http_client import HttpClient, NoAnswer, NotSent, Reply
+from .http_answer import CONFLICTS, StoredErrors, is_busy, outcome_of
+from .http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from .http_effect import HttpEffect, RequestTemplate, key_of
 from .http_proxied import ProxyLink, fence_headers
+from .http_secrets import Secrets, origin
 from .ledger import StoredFence, check_fence
 from .outcomes import failed, unknown_effect, waits
 from .payload_template import NotBindable
@@ -30,15 +33,15 @@ __all__ = ["HttpEffect", "HttpResource"]
 
 _HOUR_NS = 3_600_000_000_000
 
-_log = get_logger(__name__)
-
 
 class HttpResource:
     """A resource of kind ``http`` (``raft.ports.Resource``).
 
     ``url`` is what every path is added to. ``authorization`` is the whole value of that header. ``horizon_ns`` must
     be shorter than the time for which the API keeps its keys. ``stored_errors`` equal answers of 5xx are taken for
-    one that the API keeps. Claims are remembered in this process only, unless ``url`` leads through a fencepost proxy
+    one that the API keeps; with 0, only one that it marks as replayed. ``conflict`` is what 409 means.
+
+    Claims are remembered in this process only, unless ``url`` leads through a fencepost proxy
     (``proxied``): then they are made there, durably, and what it can enforce is known once it was claimed.
     """
 
@@ -58,7 +61,8 @@ class HttpResource:
         key_header: str = "Idempotency-Key",
         key_quotes: bool = True,
         horizon_ns: int = 23 * _HOUR_NS,
-        stored_errors: int = 3,
+        stored_errors: int = 0,
+        conflict: str = "in-progress",
         proxied: bool = False,
         concurrency: int = 16,
         connect_ns: int = 3_000_000_000,
@@ -68,6 +72,8 @@ class HttpResource:
     ) -> None:
         if not authorization.isascii() or not authorization.isprintable():
             raise ConfigurationError(f"resource {name!r}: its authorization holds characters that no header may hold")
+        if conflict not in CONFLICTS:
+            raise ConfigurationError(f"resource {name!r}: conflict must be one of {', '.join(CONFLICTS)}")
         self.name = name
         self.effects = frozenset(effects)
         self.batch_limit = 1  # A slow one holds up nothing but its lane.
@@ -78,8 +84,10 @@ class HttpResource:
         self._authorization = {authorization_header: authorization} if authorization else {}
         self._key_header = key_header
         self._key_quotes = key_quotes
-        self._horizon_ns = horizon_ns
+        self.retry_horizon_ns = horizon_ns
         self._stored = StoredErrors(stored_errors)
+        self._conflict = conflict
+        self._secrets = Secrets(url, authorization, (f"{each.path} {each.query}" for each in effects.values()))
         self._answer_bytes_max = answer_bytes_max
         self._client = HttpClient(
             name,
@@ -162,10 +170,7 @@ class HttpResource:
         template = self._templates.get(attempt.effect)
         if template is None or not template.can_ask:
             return Answered(Found.UNKNOWN)
-        try:
-            answer = await self._ask(template, attempt)
-        except NotBindable:
-            return Answered(Found.UNKNOWN)
+        answer = await self._ask(template, attempt)
         if answer.applied is None:
             return Answered(Found.UNKNOWN)
         return Answered(Found.APPLIED, answer.result) if answer.applied else Answered(Found.NOT_APPLIED)
@@ -183,7 +188,7 @@ class HttpResource:
         try:
             request = template.bind(attempt)
             key = key_of(attempt.operation_id, quotes=self._key_quotes)
-            if attempt.age_ns > self._horizon_ns:
+            if attempt.age_ns > self.retry_horizon_ns:
                 known = await self._too_old(template, attempt)
                 if known is not None:
                     return known
@@ -197,26 +202,38 @@ class HttpResource:
             **fence_headers(self._cluster_id, token, holder),
         }
         try:
-            reply = await self._client.request(
-                template.method, self._url + request.path, headers=headers, content=request.body, whole=False
-            )
+            reply = await self._send(template.method, self._url + request.path, headers, request.body)
+        except InvalidRequest as error:
+            return failed(error)
         except NotSent as error:
             # Of the endpoint and not of this command: the others are not to find it out one by one (S53).
             raise ResourceUnavailable(
-                f"resource {self.name!r}: {self._url} cannot be reached: {error}",
+                f"resource {self.name!r}: {origin(self._url)} cannot be reached: {error}",
                 next_step="nothing: it is tried again",
                 outcome=Outcome.RETRY,
             ) from error
         except NoAnswer as error:
-            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", f"no answer: {error}", False)
+            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", f"no answer: {self._secrets.hide(str(error))}", False)
         return await self._judged(template, attempt, reply)
+
+    async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> Reply:
+        """Follows only a redirect that adds or drops a trailing slash: any other may end at a login page's 200."""
+        reply = await self._client.request(method, url, headers=headers, content=body, whole=False)
+        if reply.status in (307, 308) and self._proxy is None:
+            path, mark, query = url.partition("?")
+            twin = (path.removesuffix("/") if path.endswith("/") else f"{path}/") + mark + query
+            # The first request was sent, so its answer stands if the second cannot be.
+            with contextlib.suppress(ValueError, NotSent):
+                if urljoin(url, reply.headers.get("Location", "")) == twin:
+                    return await self._client.request(method, twin, headers=headers, content=body, whole=False)
+        return reply
 
     async def _judged(self, template: RequestTemplate, attempt: Attempt, reply: Reply) -> AttemptOutcome:
         said = None if self._proxy is None else self._proxy.outcome(reply)
         if said is not None:
             return await self._settled_by_asking(template, attempt, said)
-        outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns())
-        if not self._stored.is_stored(attempt.operation_id, reply):
+        outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
+        if not self._stored.is_stored(attempt.operation_id, reply) or outcome.status is not AttemptStatus.UNKNOWN:
             return outcome
         why = f"the API keeps this answer under the key: {outcome.error}"
         if template.can_ask:
@@ -252,19 +269,20 @@ class HttpResource:
     # -- the query -------------------------------------------------------------------------------------
 
     async def _ask(self, template: RequestTemplate, attempt: Attempt) -> _Answer:
-        """Whether the operation was applied. Raises :class:`NotBindable`."""
-        url = self._url + template.question(attempt)
+        """Whether the operation was applied."""
         try:
-            reply = await self._client.request("GET", url, headers=self._authorization, whole=False)
+            reply = await self._send("GET", self._url + template.question(attempt), self._authorization)
+        except (NotBindable, InvalidRequest) as error:
+            return _Answer(None, b"", str(error), False)
         except (NotSent, NoAnswer) as error:
-            return _Answer(None, b"", str(error), True)
+            return _Answer(None, b"", self._secrets.hide(str(error)), True)
         if reply.status in (404, 410):
             return _Answer(False, b"", "", False)
-        outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns())
+        outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets)
         if outcome.status is not AttemptStatus.SUCCEEDED:
-            later = reply.status >= 500 or reply.status in (401, 407, 408, 425, 429)
+            later = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
             return _Answer(None, b"", outcome.error, later)
-        body = msgspec.json.decode(outcome.result)["body"]
+        body = parse(outcome.result)["body"]
         said = body.get("applied", True) if isinstance(body, dict) else True
         if said is True or said is False:
             return _Answer(said, outcome.result if said else b"", "", False)

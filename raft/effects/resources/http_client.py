@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import base64
+import re
 import ssl
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -11,9 +14,18 @@ from ...core.errors import ConfigurationError
 if TYPE_CHECKING:
     import httpx
 
+# A compressed answer could grow without bound while it is unpacked, and carries a weak ETag.
+_DEFAULT_HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "fencepost"}
+_HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_HEADER_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
+
 
 class NotSent(Exception):
     """The request certainly did not reach the other side."""
+
+
+class InvalidRequest(NotSent):
+    """HTTP cannot carry this request, whatever state the server is in."""
 
 
 class NoAnswer(Exception):
@@ -22,6 +34,12 @@ class NoAnswer(Exception):
 
 class TooLarge(NoAnswer):
     """The answer is larger than its bound. The rest was not read."""
+
+
+def charset_of(content_type: str) -> str:
+    """The declared character set; empty if there is none."""
+    found = re.search(r""";\s*charset\s*=\s*["']?([\w.:-]+)""", content_type, re.IGNORECASE)
+    return found[1] if found else ""
 
 
 class Reply:
@@ -35,7 +53,10 @@ class Reply:
 
 
 class HttpClient:
-    """Follows no redirect, takes no proxy and no password from the environment, and retries nothing by itself."""
+    """Follows no redirect, takes no proxy and no password from the environment, and retries nothing by itself.
+
+    It uses httpx's transport directly, because httpx's client keeps cookies between requests and logs every URL.
+    """
 
     def __init__(
         self, name: str, kind: str, url: str, *, connect_ns: int, answer_ns: int, connections: int, body_bytes_max: int
@@ -47,11 +68,7 @@ class HttpClient:
         self._answer_s = answer_ns / 1e9
         self._connections = connections
         self._body_bytes_max = body_bytes_max
-        self._client: httpx.AsyncClient | None = None
-
-    @property
-    def is_open(self) -> bool:
-        return self._client is not None
+        self._transport: httpx.AsyncHTTPTransport | None = None
 
     def open(self) -> None:
         """Raises :class:`ConfigurationError` where the library is missing."""
@@ -60,23 +77,19 @@ class HttpClient:
         except ImportError as error:
             raise ConfigurationError(
                 f"resource {self._name!r} is of kind {self._kind}, and the httpx library is not installed",
-                next_step=f"pip install 'fencepost[{self._kind}]'",
+                next_step=f"pip install '/path/to/fencepost[{self._kind}]'",
             ) from error
-        self._client = self._client or httpx.AsyncClient(
+        self._transport = self._transport or httpx.AsyncHTTPTransport(
             # Reading the system's authorities takes its time, and without TLS nobody asks for them.
             verify=ssl.create_default_context() if self._tls else False,
             trust_env=False,
-            follow_redirects=False,
-            # A compressed answer could grow without bound while it is unpacked, and carries a weak ETag.
-            headers={"Accept-Encoding": "identity", "User-Agent": "fencepost"},
-            timeout=httpx.Timeout(self._answer_s, connect=self._connect_s),
             limits=httpx.Limits(max_connections=self._connections, max_keepalive_connections=self._connections),
         )
 
     async def close(self) -> None:
-        client, self._client = self._client, None
-        if client is not None:
-            await client.aclose()
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            await transport.aclose()
 
     async def request(
         self, method: str, url: str, *, headers: Mapping[str, str], content: bytes | None = None, whole: bool = True
@@ -86,24 +99,29 @@ class HttpClient:
         Raises :class:`NotSent` or :class:`NoAnswer`; :class:`TooLarge` only if ``whole`` is asked for, else the answer
         is cut.
         """
-        import asyncio
-
         import httpx
 
-        if self._client is None:
+        if self._transport is None:
             raise NotSent("not open")
-        # Bytes: the library takes a text for ASCII, and raises what is none of its errors.
-        told = {name.encode("ascii"): value.encode("latin-1") for name, value in headers.items()}
+        sent = False
+
+        async def trace(event: str, _: object) -> None:
+            nonlocal sent
+            sent = sent or event.endswith("send_request_headers.started")
+
+        request = _request(method, url, headers, content)
+        timeout = httpx.Timeout(self._answer_s, connect=self._connect_s)
+        request.extensions = {"timeout": timeout.as_dict(), "trace": trace}
         try:
             # The library bounds each wait; this bounds all of them, so that a slow drip is no answer.
             async with asyncio.timeout(self._connect_s + self._answer_s):
-                async with self._client.stream(method, url, headers=told, content=content) as response:
-                    body = await self._read(response, whole)
-                return Reply(response.status_code, response.headers, body)
-        except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.UnsupportedProtocol) as error:
-            raise NotSent(_text(error)) from error
-        except (httpx.HTTPError, TimeoutError) as error:
-            raise NoAnswer(_text(error)) from error
+                response = await self._transport.handle_async_request(request)
+                try:
+                    return Reply(response.status_code, response.headers, await self._read(response, whole))
+                finally:
+                    await response.aclose()
+        except (httpx.HTTPError, OSError, UnicodeError) as error:
+            raise (NoAnswer if sent else NotSent)(str(error) or type(error).__name__) from error
 
     async def _read(self, response: Any, whole: bool) -> bytes:
         body = bytearray()
@@ -116,6 +134,21 @@ class HttpClient:
         return bytes(body)
 
 
-def _text(error: BaseException) -> str:
-    # The library's texts name no header and no body.
-    return str(error) or type(error).__name__
+def _request(method: str, url: str, headers: Mapping[str, str], content: bytes | None) -> httpx.Request:
+    """Raises :class:`InvalidRequest`. The library's own messages would quote the URL or the header's value."""
+    import httpx
+
+    for name, value in headers.items():
+        if not _HEADER_NAME.fullmatch(name) or not _HEADER_VALUE.fullmatch(value):
+            raise InvalidRequest(f"the header {name!r} contains characters that HTTP does not allow")
+    encoded = {name.encode(): value.strip(" \t").encode("latin-1") for name, value in headers.items()}
+    try:
+        request = httpx.Request(method, url, headers=encoded, content=content)
+    except (httpx.InvalidURL, UnicodeError):
+        raise InvalidRequest(f"the URL is invalid or too long ({len(url)} characters)") from None
+    for name, value in _DEFAULT_HEADERS.items():
+        request.headers.setdefault(name, value)
+    if request.url.userinfo:
+        credentials = f"{request.url.username}:{request.url.password}".encode()
+        request.headers["Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
+    return request

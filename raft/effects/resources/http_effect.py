@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from typing import NamedTuple
-from urllib.parse import quote
 
 from ...core.errors import ConfigurationError
 from ...ports import Attempt
+from .http_client import charset_of
+from .payload_escaping import document, url
 from .payload_template import NotBindable, Template, Values
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
@@ -39,14 +40,16 @@ class RequestTemplate:
     def __init__(self, resource: str, effect: str, definition: HttpEffect) -> None:
         self.method = definition.method
         self.content_type = definition.content_type
+        # The payload by itself is sent byte for byte.
+        self._charset = "" if definition.body in ("", "{payload}") else charset_of(self.content_type)
         where = f"resource {resource!r}, effect {effect!r}"
         fix = f"correct it under [resources.{resource}.effects.{effect}]"
         if self.method not in METHODS:
             raise ConfigurationError(f"{where}: method {self.method!r} is none of {', '.join(METHODS)}", next_step=fix)
         try:
-            self._path = _path_template(definition.path)
-            self._query = _path_template(definition.query) if definition.query else None
-            self._body = Template(definition.body or "{payload}")
+            self._path = _PathTemplate(definition.path)
+            self._query = _PathTemplate(definition.query) if definition.query else None
+            self._body = Template(definition.body or "{payload}", document(self.content_type))
         except ValueError as error:
             raise ConfigurationError(f"{where}: the request is not usable: {error}", next_step=fix) from error
 
@@ -57,32 +60,39 @@ class RequestTemplate:
     def bind(self, attempt: Attempt) -> Request:
         """Raises :class:`NotBindable`."""
         values = Values(attempt)
-        return Request(_filled(self._path, values), self._body.bytes(values))
+        body = self._body.bytes(values)
+        if self._charset:
+            try:
+                body = body.decode().encode(self._charset)
+            except UnicodeEncodeError as error:
+                raise NotBindable(f"{error.object[error.start]!r} cannot be written in {self._charset}") from None
+            except (LookupError, UnicodeDecodeError):
+                pass  # An unknown character set, or a payload that its submitter has encoded already.
+        return Request(self._path.fill(values), body)
 
     def question(self, attempt: Attempt) -> str:
         """The path to ask. Raises :class:`NotBindable`."""
         if self._query is None:
             raise AssertionError("asked without a query")
-        return _filled(self._query, Values(attempt))
+        return self._query.fill(Values(attempt))
 
 
-def _path_template(path: str) -> Template:
-    if not path.startswith("/") or re.search(r"[\s#\\]", path):
-        raise ValueError(f"{path!r} is no path such as /accounts/{{account}}")
-    return Template(path)
+class _PathTemplate(Template):
+    """Its errors never quote the path, which may be a secret."""
 
+    def __init__(self, path: str) -> None:
+        if not path.startswith("/") or re.search(r"[\s#\\]", path):
+            raise ValueError("it is no path such as /accounts/{account}: begin with / and use no space, # or backslash")
+        super().__init__(path, url)
+        self._trailing_slash = path.partition("?")[0].endswith("/")
 
-def _filled(template: Template, values: Values) -> str:
-    path = template.escaped(values, _escape)
-    parts = path.partition("?")[0].split("/")[1:]
-    # A value must name one thing, and not lead to another.
-    if "." in parts or ".." in parts or "" in parts[:-1]:
-        raise NotBindable(f"{path[:80]!r} is no path with these values")
-    return path
-
-
-def _escape(value: str) -> str:
-    return quote(value, safe="")
+    def fill(self, values: Values) -> str:
+        path = super().fill(values)
+        segments = path.partition("?")[0].split("/")[1 : -1 if self._trailing_slash else None]
+        for number, segment in enumerate(segments, 1):
+            if segment in ("", ".", ".."):
+                raise NotBindable(f"segment {number} of the path is {segment!r}, so it would name something else")
+        return path
 
 
 def key_of(operation_id: str, *, quotes: bool) -> str:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import urlsplit
-
-import msgspec
 
 from ...core.errors import DuplicateGeneration, FenceError, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
 from ...core.token import FencingToken
 from ...ports import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...values import json_or_text
 from ..modes import OFF, FenceMode, ModeReport
 from .http_client import HttpClient, NoAnswer, NotSent, Reply
+from .http_secrets import origin
 from .outcomes import failed
 
 PROXY_HEADER = "X-Fencepost-Proxy"
@@ -40,10 +39,9 @@ class ProxyLink:
     """The proxy's own side: claims, and what its refusals mean."""
 
     def __init__(self, name: str, url: str, client: HttpClient) -> None:
-        parts = urlsplit(url)
         self._name = name
-        self._claim_url = f"{parts.scheme}://{parts.netloc}/.fencepost/claim"
-        self._status_url = f"{parts.scheme}://{parts.netloc}/.fencepost/status"
+        self._claim_url = f"{origin(url)}/.fencepost/claim"
+        self._status_url = f"{origin(url)}/.fencepost/status"
         self._client = client
         self.seen = OFF
         self.guarantee = Guarantee.KEYED
@@ -101,7 +99,11 @@ class ProxyLink:
         """Raises the :class:`FenceError` that the proxy has answered with."""
         kind = _FENCE_ERRORS.get(reply.headers.get(PROXY_HEADER, ""))
         if kind is not None:
-            raise kind(f"resource {self._name!r}: its proxy says: {_json(reply).get('detail', '')}")
+            fix = "if that cluster is deleted, restart the proxy with this cluster's id and a new fence file"
+            raise kind(
+                f"resource {self._name!r}: its proxy says: {_json(reply).get('detail', '')}",
+                next_step=fix if kind is WrongCluster else "",
+            )
 
     def outcome(self, reply: Reply) -> AttemptOutcome | None:
         """What the proxy itself said of an attempt; None for an answer of the API.
@@ -141,8 +143,5 @@ def _report(said: Mapping[str, Any]) -> ModeReport:
 
 
 def _json(reply: Reply) -> dict[str, Any]:
-    try:
-        said = msgspec.json.decode(reply.body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return {}
+    said = json_or_text(reply.body)
     return said if isinstance(said, dict) else {}

@@ -1,17 +1,17 @@
-"""Texts with names of the payload in braces, ``"accounts/{account}"``: parsed once, filled from payloads."""
+"""Templates with payload fields in braces, ``"accounts/{account}"``: parsed once, filled from each payload."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable
+from functools import cached_property
 from string import Formatter
-from typing import Any
+from typing import Any, NamedTuple
 
-import msgspec
-
-from ...outbox.codec import canonical_json
 from ...ports import Attempt
+from ...values import InvalidValue, NotJson, encode, parse
 
-BUILT_IN = frozenset({"operation_id", "lane", "log_index", "payload"})
-"""Names that every template has besides the keys of the payload, which they win over."""
+_NAME = re.compile(r"[\w@$][\w@$.-]*")
 
 
 class NotBindable(Exception):
@@ -19,93 +19,122 @@ class NotBindable(Exception):
 
 
 class Values:
-    """The names of one attempt."""
+    """The fields of one attempt. ``operation_id``, ``lane``, ``log_index`` and ``payload`` hide the payload's own."""
 
     def __init__(self, attempt: Attempt) -> None:
-        self._attempt = attempt
-        self._object: dict[str, Any] | None = None
-
-    def bytes(self, name: str) -> bytes:
-        """As it stands in a text: a text as it is, anything else as JSON. Raises :class:`NotBindable`."""
-        if name == "payload":
-            return self._attempt.payload
-        value = self.value(name)
-        return value.encode() if isinstance(value, str) else canonical_json(value)
+        self.payload = attempt.payload
+        self._built_in = {"operation_id": attempt.operation_id, "lane": attempt.lane, "log_index": attempt.index}
 
     def value(self, name: str) -> Any:
-        """As JSON has it; a payload that is none is its text. Raises :class:`NotBindable`, naming what is missing."""
-        attempt = self._attempt
-        if name == "operation_id":
-            return attempt.operation_id
-        if name == "lane":
-            return attempt.lane
-        if name == "log_index":
-            return attempt.index
-        if name == "payload":
-            return _decode(attempt.payload)
-        if self._object is None:
-            self._object = _decode_object(attempt.payload)
-        if name not in self._object:
-            known = ", ".join(sorted(self._object)) or "no keys"
-            raise NotBindable(f"the payload has no {name!r}, which the effect needs as {{{name}}} (it has {known})")
-        return self._object[name]
+        """A payload that is not JSON is a string. Raises :class:`NotBindable`."""
+        if name in self._built_in:
+            return self._built_in[name]
+        try:
+            return self._parsed if name == "payload" else _field(self._parsed, name, name)
+        except NotJson as error:
+            if name == "payload":
+                return _decode(self.payload)
+            raise NotBindable(f"the payload is {error}") from None
+        except InvalidValue as error:
+            raise NotBindable(f"the payload is invalid: {error}") from None
+
+    @cached_property
+    def _parsed(self) -> Any:
+        return parse(self.payload)
+
+
+def _field(source: Any, path: str, name: str) -> Any:
+    """A key that contains dots wins over a path through nested objects."""
+    if not isinstance(source, dict):
+        raise NotBindable(f"the payload is JSON but no object: {type(source).__name__}")
+    if path in source:
+        return source[path]
+    head = path
+    while head := head.rpartition(".")[0]:
+        if isinstance(source.get(head), dict):
+            return _field(source[head], path[len(head) + 1 :], name)
+    known = ", ".join(name.removesuffix(path) + key for key in sorted(source)) or "no keys"
+    raise NotBindable(f"the payload has no {name!r}, which the effect needs as {{{name}}} (it has {known})")
+
+
+class Slot(NamedTuple):
+    """A field in a template. In the text ``before`` and ``after`` it, every other field is the digit 1."""
+
+    name: str
+    before: str
+    after: str
+
+
+Escape = Callable[[str, Any], str]
+"""Takes a value's text (a string itself, anything else as JSON) and the value, which is bytes if it is already encoded.
+Raises ValueError to refuse it."""
+
+Syntax = Callable[[Slot], Escape | None]
+"""Chooses the escaping for a slot; None inserts the value unchanged."""
 
 
 class Template:
-    """Raises ValueError for a text that can never be filled."""
+    """``{name}`` is escaped as ``syntax`` requires, ``{name:json}`` is encoded as JSON first, and ``{name:raw}`` is
+    not escaped. Raises ValueError for a template that can never be filled."""
 
-    def __init__(self, text: str) -> None:
-        self.text = text
-        self._parts: list[tuple[str, str | None]] = []
-        for literal, name, form, conversion in Formatter().parse(text):
+    def __init__(self, text: str, syntax: Syntax | None = None) -> None:
+        try:
+            parsed = list(Formatter().parse(text))
+        except ValueError as error:
+            raise ValueError(f"{error} (a brace of its own is written twice)") from None
+        outline = "".join(literal + "1" * (name is not None) for literal, name, _, _ in parsed)
+        self._parts: list[bytes | _Field] = []
+        offset = 0
+        for literal, name, form, conversion in parsed:
+            offset += len(literal)
             if literal:
-                self._parts.append((literal, None))
-            if name is not None:
-                if form or conversion or not name.isidentifier():
-                    raise ValueError(f"{{{name}}} is no name (a brace of its own is written twice)")
-                self._parts.append(("", name))
+                self._parts.append(literal.encode())
+            if name is None:
+                continue
+            if form not in ("", "json", "raw") or conversion or not (name.isidentifier() or _NAME.fullmatch(name)):
+                shown = name + (f":{form}" if form else "")
+                raise ValueError(f"{{{shown}}} is no name (a brace of its own is written twice)")
+            slot = Slot(name, outline[:offset], outline[offset + 1 :])
+            self._parts.append(_Field(name, form == "json", syntax(slot) if syntax and form != "raw" else None))
+            offset += 1
 
     def bytes(self, values: Values) -> bytes:
-        return b"".join(literal.encode() if name is None else values.bytes(name) for literal, name in self._parts)
+        """Raises :class:`NotBindable`, as the other methods do."""
+        return b"".join(part.render(values) if isinstance(part, _Field) else part for part in self._parts)
 
     def fill(self, values: Values) -> str:
-        try:
-            return self.bytes(values).decode()
-        except UnicodeDecodeError:
-            raise NotBindable("the payload is no text") from None
+        return _decode(self.bytes(values))
 
     def value(self, values: Values) -> Any:
-        """The value itself, with its type, where the text is one name and nothing else."""
-        if len(self._parts) == 1 and self._parts[0][1] is not None:
-            return values.value(self._parts[0][1])
+        """The value with its type if the template is a single field, otherwise a string."""
+        match self._parts:
+            case [_Field(name, False)]:
+                return values.value(name)
         return self.fill(values)
 
-    def escaped(self, values: Values, escape: Any) -> str:
-        """The text with every value passed through ``escape``, which takes and gives a text."""
-        found = []
-        for literal, name in self._parts:
-            try:
-                found.append(literal if name is None else escape(values.bytes(name).decode()))
-            except UnicodeDecodeError:
-                raise NotBindable("the payload is no text") from None
-        return "".join(found)
 
+class _Field(NamedTuple):
+    name: str
+    as_json: bool
+    escape: Escape | None
 
-def _decode(payload: bytes) -> Any:
-    try:
-        return msgspec.json.decode(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    def render(self, values: Values) -> bytes:
+        value: Any
+        if self.as_json:
+            value = data = encode(values.value(self.name))
+        elif self.name == "payload":
+            value = data = values.payload
+        else:
+            value = values.value(self.name)
+            data = value.encode() if isinstance(value, str) else encode(value)
         try:
-            return payload.decode()
-        except UnicodeDecodeError:
-            raise NotBindable("the payload is neither JSON nor text") from None
+            return data if self.escape is None else self.escape(_decode(data), value).encode()
+        except ValueError as error:
+            raise NotBindable(f"{self.name!r} {error}") from None
 
 
-def _decode_object(payload: bytes) -> dict[str, Any]:
+def _decode(data: bytes) -> str:
     try:
-        value = msgspec.json.decode(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise NotBindable(f"the payload is not JSON: {error}") from error
-    if not isinstance(value, dict):
-        raise NotBindable(f"the payload is JSON but no object: {type(value).__name__}")
-    return value
+        return data.decode()
+    except UnicodeDecodeError:
+        raise NotBindable("the payload is not UTF-8 text") from None

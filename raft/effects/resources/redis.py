@@ -17,19 +17,22 @@ from ...core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
 from ...logs import get_logger
 from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ..release import check_release
 from . import redis_script as script
 from .asking import UNTOLD, answer, still_holds
 from .ledger import StoredFence, check_fence, check_kept
 from .outcomes import BEHIND, Known, failed, replay, succeeded, superseded, unknown_effect, waits
+from .payload_template import NotBindable
 from .redis_connection import RedisConnection
-from .redis_effect import NotBindable, RedisEffect, Template, result_json
+from .redis_effect import RedisEffect, Template, result_json
 
 __all__ = ["RedisEffect", "RedisResource"]
 
 _log = get_logger(__name__)
 
 _SHA1S = {
-    text: hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest() for text in (script.SCRIPT, script.QUERY)
+    text: hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
+    for text in (script.SCRIPT, script.QUERY, script.RELEASE)
 }
 
 
@@ -74,8 +77,10 @@ class RedisResource:
         self._templates = {
             effect: Template(name, effect, definition.commands) for effect, definition in effects.items()
         }
+        undo = sorted({needed for each in self._templates.values() for needed in each.undo_commands})
+        probes = [(command, f"{prefix}probe", *rest) for command, *rest in map(str.split, undo)]
         self._connection = RedisConnection(
-            name, url, connect_ns=connect_ns, answer_ns=answer_ns, assume_durable=assume_durable
+            name, url, connect_ns=connect_ns, answer_ns=answer_ns, assume_durable=assume_durable, undo_probes=probes
         )
         self._time_ns = time_ns
         self._claimed: FencingToken | None = None
@@ -153,12 +158,12 @@ class RedisResource:
 
     async def query(self, attempt: Attempt) -> Answered:
         async with self._lock:
-            *fence, record = await self._run(script.QUERY, self._keys[:2], [attempt.operation_id])
+            *fence, partial, record = await self._run(script.QUERY, self._keys[:2], [attempt.operation_id])
             claimed, holder = self._claimed, self._holder
         if claimed is None or not still_holds(self.name, self._stored(*fence), self._cluster_id, claimed, holder):
             return UNTOLD
         if not record:
-            return UNTOLD if self._forget_after_ns else answer(attempt, None, claimed)
+            return UNTOLD if partial or self._forget_after_ns else answer(attempt, None, claimed)
         kept = script.unpack(record)
         return answer(attempt, Known(kept[script.RECORD_DIGEST], result_json(kept[script.RECORD_RESULT])), claimed)
 
@@ -166,6 +171,17 @@ class RedisResource:
         async with self._lock:
             token, holder = await self._connection.act("HMGET", self._keys[0], "token", "holder")
         return None if token is None else Fence(script.token_of(token), holder.decode())
+
+    async def foreign_fence(self) -> StoredFence | None:
+        async with self._lock:
+            stored = self._stored(*await self._connection.act("HMGET", self._keys[0], "cluster", "token", "holder"))
+        return stored if stored and stored.cluster != self._cluster_id else None
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        words = [self._cluster_id, script.token_text(token), holder, str(self._time_ns()), owner]
+        async with self._lock:
+            before = self._stored(*await self._run(script.RELEASE, self._keys, words))
+        return check_release(self.name, before, self._cluster_id, owner)
 
     async def close(self) -> None:
         """Let what is under way end, then hang up. Safe to call twice."""
@@ -239,7 +255,7 @@ def _outcome(attempt: Attempt, status: bytes, value: bytes) -> AttemptOutcome:
     if status == script.SUPERSEDED:
         return superseded(attempt, int(value[script.NUMBER_WIDTH :]))
     if status == script.DOUBTFUL:
-        return AttemptOutcome(AttemptStatus.DOUBT, b"", value.decode(), False)
+        return AttemptOutcome(AttemptStatus.DOUBT, b"", value.decode(errors="replace"), False)
     if status == script.FAILED:
         return failed(value.decode(errors="replace"))
     if status == script.WAITS:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,17 +14,27 @@ class RedisConnection:
     """One request at a time. Made anew by :meth:`open` when it was lost, and never silently in between: whoever
     answers next may be another server, and is asked first what it promises."""
 
-    def __init__(self, name: str, url: str, *, connect_ns: int, answer_ns: int, assume_durable: bool) -> None:
+    def __init__(
+        self,
+        name: str,
+        url: str,
+        *,
+        connect_ns: int,
+        answer_ns: int,
+        assume_durable: bool,
+        undo_probes: Sequence[Sequence[str]],
+    ) -> None:
         self._name = name
         self._url = url
         self._connect_s = connect_ns / 1e9
         self._answer_s = answer_ns / 1e9
         self._assume_durable = assume_durable
+        self._undo_probes = undo_probes
         self._connection: Any = None
         self.place = _place(url)
         """Where the server is, without the password."""
         self.shortfall = "the server has not been asked yet"
-        """Why an acknowledged write may be lost by this server; empty if it is not."""
+        """Why this server may lose an acknowledged write or apply half an effect; empty if it cannot."""
         self.replicas = 0
 
     async def open(self) -> None:
@@ -47,7 +58,7 @@ class RedisConnection:
         except ImportError as error:
             raise ConfigurationError(
                 f"resource {self._name!r} is of kind redis, and the redis library is not installed",
-                next_step="pip install 'fencepost[redis]'",
+                next_step="pip install '/path/to/fencepost[redis]'",
             ) from error
         try:
             pool: Any = ConnectionPool.from_url(
@@ -81,17 +92,31 @@ class RedisConnection:
                 next_step="use a server of its own for fenced data",
             )
         self.replicas = int(told.get("connected_slaves", "0"))
-        self.shortfall = await self._shortfall()
+        self.shortfall = await self._shortfall(told) or await self._cannot_undo()
 
     async def _info(self) -> dict[str, str]:
         text = (await self.call("INFO")).decode(errors="replace")
         lines = (line.partition(":") for line in text.splitlines() if ":" in line)
         return {key: value for key, _, value in lines}
 
-    async def _shortfall(self) -> str:
+    async def _cannot_undo(self) -> str:
+        from redis.exceptions import NoPermissionError, ResponseError
+
+        denied = []
+        for words in self._undo_probes:
+            try:
+                await self.call(*words)
+            except ResponseError as error:
+                if isinstance(error, NoPermissionError) or "unknown command" in str(error):
+                    denied.append(words[0])
+        if not denied:
+            return ""
+        return f"the server denies {', '.join(denied)} (ACL or rename-command): a failed effect may stay partly applied"
+
+    async def _shortfall(self, info: dict[str, str]) -> str:
         settings: dict[str, str] = {}
         try:
-            for wanted in ("appendonly", "appendfsync", "maxmemory", "maxmemory-policy"):
+            for wanted in ("appendonly", "appendfsync", "no-appendfsync-on-rewrite", "maxmemory", "maxmemory-policy"):
                 reply = await self.call("CONFIG", "GET", wanted)
                 # A list in the second version of the protocol, a table in the third.
                 pairs = reply.items() if isinstance(reply, dict) else zip(reply[0::2], reply[1::2], strict=True)
@@ -99,6 +124,11 @@ class RedisConnection:
         except Exception as error:
             if not _is_answer(error):
                 raise
+            # assume_durable covers only what the server does not report.
+            if info.get("maxmemory") != "0" and info.get("maxmemory_policy", "").startswith("allkeys"):
+                return f"INFO shows maxmemory_policy {info['maxmemory_policy']}: the server may evict the fence"
+            if info.get("aof_enabled") == "0":
+                return "INFO shows aof_enabled 0: a crash of the server loses acknowledged writes"
             if self._assume_durable:
                 return ""
             return (
@@ -117,6 +147,8 @@ class RedisConnection:
             return (
                 f"appendfsync is {settings.get('appendfsync', 'unknown')} and not always: a crash loses the last writes"
             )
+        if settings.get("no-appendfsync-on-rewrite") == "yes":
+            return "no-appendfsync-on-rewrite is yes: a crash during a background save loses the last writes"
         return ""
 
     # -- using -------------------------------------------------------------------------------------

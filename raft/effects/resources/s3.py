@@ -18,11 +18,12 @@ from ...core.errors import ConfigurationError, FenceError, ResourceUnavailable
 from ...core.token import FencingToken
 from ...logs import get_logger
 from ...ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+from ...values import InvalidValue
 from .asking import UNTOLD, still_holds
 from .bounded_ledger import BoundedLedger
 from .compare_and_set import CompareAndSet
 from .http_client import HttpClient
-from .ledger import check_kept
+from .ledger import StoredFence, check_kept
 from .outcomes import failed, succeeded, unknown_effect, waits
 from .payload_template import NotBindable
 from .s3_effect import S3Effect, Step, run_all
@@ -46,7 +47,8 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
     writer: str
     """Of whom: with ``revision`` it makes every body another one, so that no ETag ever comes back."""
     ledger: Any
-    values: dict[str, Any]
+    values: dict[str, msgspec.Raw]
+    """Not decoded, so that no command changes or trips over a value that it does not use."""
 
 
 class S3Resource:
@@ -57,8 +59,6 @@ class S3Resource:
     """
 
     kind: ClassVar[str] = "s3"
-    guarantee: ClassVar[Guarantee] = Guarantee.FENCED
-    absence_is_final: ClassVar[bool] = True
     dedupes_by_place: ClassVar[bool] = True
     refusal_tells: ClassVar[bool] = True
 
@@ -111,6 +111,18 @@ class S3Resource:
         self._holder = ""
         """Who has claimed it."""
         self._lock = asyncio.Lock()
+
+    @property
+    def guarantee(self) -> Guarantee:
+        return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
+
+    @property
+    def guarantee_reason(self) -> str:
+        return self._object.shortfall
+
+    @property
+    def absence_is_final(self) -> bool:
+        return self.guarantee is Guarantee.FENCED
 
     # -- the port ------------------------------------------------------------------------------------
 
@@ -166,6 +178,20 @@ class S3Resource:
             fence = self._read(await self._document.read())[1].fence
         return None if fence is None else Fence(fence.token, fence.holder)
 
+    async def foreign_fence(self) -> StoredFence | None:
+        async with self._lock:
+            stored = self._read(await self._document.read())[1].fence
+        return stored if stored and stored.cluster != self._cluster_id else None
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        def decide(data: bytes | None) -> tuple[bytes | None, bool]:
+            stored, ledger = self._read(data)
+            released = ledger.release(self._cluster_id, token, holder, owner, self._time_ns())
+            return self._write(stored, ledger, released), released
+
+        async with self._lock:
+            return await self._change(token, holder, (), decide)
+
     async def close(self) -> None:
         """Let what is under way end. Safe to call twice."""
         async with self._lock:
@@ -215,7 +241,7 @@ class S3Resource:
 class _Batch:
     """The values while one batch is applied to them."""
 
-    def __init__(self, values: dict[str, Any], steps: Mapping[str, Sequence[Step]], room: int) -> None:
+    def __init__(self, values: dict[str, msgspec.Raw], steps: Mapping[str, Sequence[Step]], room: int) -> None:
         self.values = values
         self.applied = False
         self._steps = steps
@@ -232,7 +258,7 @@ class _Batch:
             return waits("the object is full (object_max): let other commands delete values, or raise the bound")
         try:
             self.values, result = run_all(steps, self.values, attempt)
-        except NotBindable as reason:
+        except (NotBindable, InvalidValue) as reason:
             return failed(reason)
         self.applied = True
         return succeeded(result)

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
+from msgspec import Raw
+
 from ...core.errors import ConfigurationError
-from ...outbox.codec import canonical_json
 from ...ports import Attempt
+from ...values import encode, parse
+from .payload_escaping import document
 from .payload_template import NotBindable, Template, Values
 
 OPERATIONS = {"set": 3, "append": 3, "add": 3, "at-least": 3, "delete": 2}
@@ -36,7 +41,7 @@ class Step:
             if OPERATIONS.get(self._operation) != len(words):
                 raise ValueError(f"{' '.join(words)!r} is not one of {', '.join(OPERATIONS)} with a key and a value")
             self._key = Template(words[1])
-            self._value = Template(words[2]) if len(words) == 3 else None
+            self._value = Template(words[2], document()) if len(words) == 3 else None
         except ValueError as error:
             raise ConfigurationError(
                 f"resource {resource!r}, effect {effect!r}: the steps are not usable: {error}",
@@ -47,43 +52,44 @@ class Step:
     def grows(self) -> bool:
         return self._operation in ("set", "append", "add")
 
-    def run(self, values: dict[str, Any], named: Values) -> Any:
+    def run(self, values: dict[str, Raw], named: Values) -> Any:
         """Do it to ``values``; what it answers. Raises :class:`NotBindable`."""
         key = self._key.fill(named)
         value = None if self._value is None else self._value.value(named)
         return _ACTIONS[self._operation](values, key, value)
 
 
-def _set(values: dict[str, Any], key: str, value: Any) -> None:
-    values[key] = value
+def _set(values: dict[str, Raw], key: str, value: Any) -> None:
+    values[key] = Raw(encode(value))
 
 
-def _append(values: dict[str, Any], key: str, value: Any) -> int:
-    before = values.get(key, [])
-    if not isinstance(before, list):
-        raise NotBindable(f"{key!r} is no list")
-    values[key] = [*before, value]
-    return len(before) + 1
+def _append(values: dict[str, Raw], key: str, value: Any) -> int:
+    try:
+        items = [*msgspec.json.decode(values.get(key, b"[]"), type=list[Raw]), Raw(encode(value))]
+    except msgspec.ValidationError:
+        raise NotBindable(f"{key!r} is no list") from None
+    values[key] = Raw(msgspec.json.encode(items))
+    return len(items)
 
 
-def _add(values: dict[str, Any], key: str, value: Any) -> int:
-    values[key] = _whole(key, values.get(key, 0)) + _whole(key, value)
-    return int(values[key])
+def _add(values: dict[str, Raw], key: str, value: Any) -> int:
+    total = _counter(values, key) + _whole(key, value)
+    _set(values, key, total)
+    return total
 
 
-def _at_least(values: dict[str, Any], key: str, value: Any) -> int:
-    there, least = _whole(key, values.get(key, 0)), _whole(key, value)
+def _at_least(values: dict[str, Raw], key: str, value: Any) -> int:
+    there, least = _counter(values, key), _whole(key, value)
     if there < least:
         raise NotBindable(f"{key!r} would be {there}, less than {least}")
     return there
 
 
-def _delete(values: dict[str, Any], key: str, _: Any) -> bool:
-    return values.pop(key, _MISSING) is not _MISSING
+def _delete(values: dict[str, Raw], key: str, _: Any) -> bool:
+    return values.pop(key, None) is not None
 
 
-_MISSING = object()
-_ACTIONS: dict[str, Callable[[dict[str, Any], str, Any], Any]] = {
+_ACTIONS: dict[str, Callable[[dict[str, Raw], str, Any], Any]] = {
     "set": _set,
     "append": _append,
     "add": _add,
@@ -92,17 +98,21 @@ _ACTIONS: dict[str, Callable[[dict[str, Any], str, Any], Any]] = {
 }
 
 
+def _counter(values: dict[str, Raw], key: str) -> int:
+    return _whole(key, parse(bytes(values.get(key, b"0"))))
+
+
 def _whole(key: str, value: Any) -> int:
-    if isinstance(value, str) and value.lstrip("-").isdecimal() and len(value) < 40:
+    if isinstance(value, str) and re.fullmatch(r"-?\d{1,39}", value):
         return int(value)
     if isinstance(value, bool) or not isinstance(value, int):
         raise NotBindable(f"{key!r}: {str(value)[:60]!r} is no whole number")
     return value
 
 
-def run_all(steps: Sequence[Step], values: dict[str, Any], attempt: Attempt) -> tuple[dict[str, Any], bytes]:
+def run_all(steps: Sequence[Step], values: dict[str, Raw], attempt: Attempt) -> tuple[dict[str, Raw], bytes]:
     """What ``values`` are after all steps, and the result as JSON. ``values`` themselves stay as they are."""
     after = dict(values)
     named = Values(attempt)
     results = [step.run(after, named) for step in steps]
-    return after, canonical_json({"results": results})
+    return after, encode({"results": results})

@@ -1,0 +1,29 @@
+"""Keeps the secrets of an HTTP resource out of messages. The path of a webhook is often its password."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from urllib.parse import urlsplit
+
+
+def origin(url: str) -> str:
+    """Scheme, host and port: the part of a URL that may be shown."""
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+
+
+class Secrets:
+    """What an API may echo in an error page or a redirect: the credential, the path of the base URL, and words in the
+    effects' paths that look like tokens."""
+
+    def __init__(self, url: str, authorization: str, paths: Iterable[str]) -> None:
+        base = urlsplit(url).path.rstrip("/")
+        tokens = [word for word in re.findall(r"[\w-]{16,}", " ".join(paths)) if re.search("[0-9A-Z]", word)]
+        words = {base, *re.findall(r"[\w-]{8,}", base), *authorization.split()[-1:], *tokens}
+        self._words = sorted(filter(None, words), key=len, reverse=True)
+
+    def hide(self, text: str) -> str:
+        for word in self._words:
+            text = text.replace(word, "/***" if word.startswith("/") else "***")
+        return text
