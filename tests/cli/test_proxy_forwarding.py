@@ -236,3 +236,12 @@ def test_a_planted_fault_in_the_counts_is_seen(
 ) -> None:
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
         test_to_tell_the_status_no_answer_is_read(tmp_path)
+
+
+async def test_neither_a_rate_limit_nor_its_cookie_is_kept(between):
+    order = {"do": 403, "headers": {"Retry-After": "1", "Set-Cookie": "session=1; Path=/"}}
+    for _ in range(2):
+        assert (await between.ask("a", order)).status_code == 403
+        between.client.cookies.clear()
+    assert len(between.api.rows("requests")) == 2
+    assert "cookie" not in between.heard()

@@ -9,9 +9,10 @@ import pytest
 from ..effects.resources.s3_subjects import S3Subject
 from ..servers.http_api import HttpApi, http_api, http_api_server
 from ..servers.s3 import S3Server, s3, s3_server
+from ..servers.scripted import scripted
 from .test_server_resources import configured, submit_all
 
-__all__ = ["http_api", "http_api_server", "s3", "s3_server"]
+__all__ = ["http_api", "http_api_server", "s3", "s3_server", "scripted"]
 
 pytestmark = pytest.mark.servers
 
@@ -56,3 +57,19 @@ effects.credit.path = "/credits"
     assert (status["kind"], status["guarantee"]) == ("http", "keyed")
     assert sorted(http_api.rows("effects")) == sorted(OPERATIONS)
     assert {headers["Authorization"] for _, headers in http_api.rows("requests")} == {"Bearer s3cret"}
+
+
+async def test_a_node_outlasts_server_errors_and_reads_409_as_configured(tmp_path, scripted):
+    errors = [500] * 15
+    scripted.answer = lambda got: (errors.pop() if errors and got.path == "/op0" else 409, {}, b"")
+    resource = f"""[resources.ledger]
+kind = "http"
+url = "{scripted.url}"
+conflict = "succeeded"
+concurrency = 2
+backoff = "1ms"
+backoff_max = "2ms"
+effects.credit.path = "/{{operation_id}}"
+"""
+    await submit_all(configured(tmp_path, resource))
+    assert [each.path for each in scripted.requests].count("/op0") == 16

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
 from fencepost.raft.effects.resources.file import FileEffect, FileResource
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus
 
+from .closing import closing
 from .file_subjects import FileSubject
 from .subjects import attempt, attempt_of, token
 
@@ -220,3 +222,19 @@ async def test_a_damaged_state_is_refused_and_kept(tmp_path: Path) -> None:
 def test_steps_that_can_never_work(steps: list[list[str]], tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"effect 'put': the steps are not usable"):
         FileResource("files", tmp_path, {"put": FileEffect(steps)}, cluster_id="cluster")
+
+
+async def test_a_read_only_directory_holds_up_only_its_own_commands():
+    user = os.geteuid()
+    os.seteuid(user or 65534)  # Permissions do not apply to root.
+    try:
+        with tempfile.TemporaryDirectory(dir="/tmp") as root:
+            Path(root, "closed").mkdir(0o555)
+            names = ["closed/a", "closed/new/a", "open/a"]
+            attempts = [attempt_of({"name": name}, name, index) for index, name in enumerate(names, 1)]
+            async with closing(FileSubject(Path(root)).node(effects={"credit": [["write", "{name}"]]})) as resource:
+                await resource.open()
+                outcomes = await resource.execute(token(1), "n1", attempts)
+    finally:
+        os.seteuid(user)
+    assert [each.status.name for each in outcomes] == ["NOT_ATTEMPTED", "NOT_ATTEMPTED", "SUCCEEDED"]

@@ -14,12 +14,13 @@ from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnav
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.resources.audit import check_ledger
 from fencepost.raft.effects.resources.redis import RedisEffect, RedisResource
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 
 from ...servers.cutting import way_to
 from ...servers.program import folder_of
 from ...servers.redis import RedisServer, redis, redis_program, redis_server
 from ...waiting import eventually_async
+from .closing import closing
 from .server_subjects import RedisSubject
 from .subjects import attempt, attempt_of, token
 
@@ -117,6 +118,61 @@ async def test_a_server_that_evicts_the_fence_is_refused(redis: RedisServer) -> 
         redis.call("CONFIG", "SET", "maxmemory", "0")
     await resource.open()
     await resource.close()
+
+
+@pytest.mark.parametrize(
+    ("settings", "acl", "reason"),
+    [
+        (["no-appendfsync-on-rewrite", "yes"], "+config", "no-appendfsync-on-rewrite is yes"),
+        (["appendonly", "no"], "-config", "aof_enabled 0"),
+        (["maxmemory", "100mb", "maxmemory-policy", "allkeys-lru"], "-config", "allkeys-lru"),
+    ],
+)
+async def test_assume_durable_does_not_override_what_the_server_reports(own_server, settings, acl, reason):
+    own_server.call("CONFIG", "SET", *settings)
+    own_server.call("ACL", "SETUSER", "default", acl)
+    async with closing(RedisSubject(own_server).node(assume_durable=True)) as resource:
+        await resource.open()
+    assert resource.guarantee is Guarantee.KEYED
+    assert reason in resource.guarantee_reason
+
+
+@pytest.mark.parametrize("denied", ["RESTORE", "DUMP"])
+async def test_an_effect_that_cannot_be_undone_is_in_doubt_and_never_repeated(own_server, denied):
+    own_server.call("MSET", "total", "10", "word", "abc")
+    own_server.call("ACL", "SETUSER", "default", f"-{denied}")
+    effects = {"credit": [["INCR", "total"], ["INCR", "{key}"]]}
+    bad, good = attempt_of({"key": "word"}, "a", 1), attempt_of({"key": "count"}, "b", 2)
+    async with closing(RedisSubject(own_server).node(effects=effects)) as resource:
+        await resource.claim(token(1), "n1")
+        assert f"denies {denied} " in resource.guarantee_reason
+        for _ in range(2):
+            outcomes = await resource.execute(token(1), "n1", [bad, good])
+            assert [each.status for each in outcomes] == [AttemptStatus.DOUBT, SUCCEEDED]
+        assert (await resource.query(bad)).found is Found.UNKNOWN
+    assert own_server.call("GET", "total") == "12"
+    effects = {"credit": [["GET", "total"], ["HINCRBY", "hash", "f", "1"], ["INCR", "total"]]}
+    async with closing(RedisSubject(own_server).node(effects=effects)) as resource:
+        await resource.open()
+    assert resource.guarantee is Guarantee.FENCED, "this effect is undone without them"
+
+
+async def test_a_command_waits_for_a_missing_permission(own_server):
+    effects = {"credit": [["INCR", "total"], ["SADD", "set", "m"]]}
+    own_server.call("ACL", "SETUSER", "default", "-sadd")
+    assert (await run(own_server, effects, attempt("a")))[0].status is AttemptStatus.NOT_ATTEMPTED
+    own_server.call("ACL", "SETUSER", "default", "+sadd", "-hset")  # The ledger needs HSET.
+    with pytest.raises(ResourceUnavailable):
+        await run(own_server, effects, attempt("a"))
+    own_server.call("ACL", "SETUSER", "default", "+hset")
+    assert (await run(own_server, effects, attempt("a")))[0].result == b'{"replies":[1,1]}'
+
+
+@pytest.mark.parametrize("number", [2**53 - 1, 2**53 + 1, 2**63 - 1, -(2**53) - 1])
+async def test_integer_replies_are_exact(redis, number):
+    effects = {"credit": [["INCRBY", "n", "{n}"], ["HINCRBY", "h", "f", "{n}"]]}
+    outcomes = await run(redis, effects, *[attempt_of({"n": number})] * 2)
+    assert [each.result for each in outcomes] == [b'{"replies":[%d,%d]}' % (number, number)] * 2
 
 
 async def test_a_replica_takes_no_claim(own_server: RedisServer) -> None:

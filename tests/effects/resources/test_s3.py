@@ -4,29 +4,28 @@ from __future__ import annotations
 
 import json
 import signal
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as TheirCredentials
+from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.raft.effects.resources.audit import check_ledger
 from fencepost.raft.effects.resources.s3 import Credentials, S3Effect, S3Place, S3Resource
 from fencepost.raft.effects.resources.s3_signature import signed
-from fencepost.raft.ports import AttemptStatus
+from fencepost.raft.ports import AttemptStatus, Guarantee
 
 from ...servers.cutting import way_to
 from ...servers.s3 import S3Server, s3, s3_server
+from ...servers.scripted import scripted
+from .closing import closing
 from .s3_subjects import CREDENTIALS, S3Subject
 from .subjects import attempt, attempt_of, token
 
-__all__ = ["s3", "s3_server"]
+__all__ = ["s3", "s3_server", "scripted"]
 
 pytestmark = pytest.mark.servers
 
@@ -154,44 +153,70 @@ async def test_what_the_steps_do(s3: S3Server) -> None:
 # -- what is no S3 server ----------------------------------------------------------------------------------
 
 
-@contextmanager
-def careless_server(answers: dict[str, int]) -> Iterator[str]:
-    """Answers PUT by the condition that it has, 200 where nothing is said."""
+async def claim_at(server):
+    place = S3Place("bucket", "key", "us-east-1", server.url)
+    async with closing(S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")) as resource:
+        await resource.open()
+        await resource.claim(token(1), "n1")
+    return resource
 
-    class Careless(BaseHTTPRequestHandler):
-        def do_PUT(self) -> None:
-            self.rfile.read(int(self.headers["Content-Length"]))
-            condition = "If-Match" if self.headers["If-Match"] else "If-None-Match"
-            self.send_response(answers.get(condition, 200))
-            self.send_header("ETag", '"0"')
-            self.send_header("Content-Length", "0")
-            self.end_headers()
 
-        def log_message(self, *_: object) -> None:
-            pass
+def empty_store(request):
+    status = 412 if ".probe" in request.path else 404 if request.method == "GET" else 200
+    return status, {"ETag": '"1"', "Set-Cookie": "a=1"}, b""
 
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Careless)
-    thread = threading.Thread(target=server.serve_forever)
-    thread.start()
-    try:
-        yield f"http://127.0.0.1:{server.server_port}"
-    finally:
-        server.shutdown()
-        thread.join()
-        server.server_close()
+
+async def test_throttling_is_waited_out_and_no_cookie_is_kept(scripted):
+    scripted.answer = lambda got: (429, {"Retry-After": "0"}, b"") if len(scripted.requests) % 2 else empty_store(got)
+    assert (await claim_at(scripted)).guarantee is Guarantee.FENCED
+    assert not any(each.headers["Cookie"] for each in scripted.requests)
+
+
+async def test_lasting_throttling_after_a_lost_answer_leaves_the_outcome_unknown(scripted):
+    statuses = [500, 429, 429, 429, 429]
+    scripted.answer = lambda got: (
+        (statuses.pop(0), {"Retry-After": "0"}, b"") if b"ledger" in got.body else empty_store(got)
+    )
+    with pytest.raises(ResourceUnavailable, match="refuses: 429") as caught:
+        await claim_at(scripted)
+    assert (caught.value.outcome, statuses) == (Outcome.UNKNOWN, [])
+
+
+async def test_a_denied_read_names_the_list_permission(scripted):
+    scripted.answer = lambda got: (403, {}, b"<Code>AccessDenied</Code>") if got.method == "GET" else empty_store(got)
+    with pytest.raises(ResourceUnavailable, match="s3:ListBucket"):
+        await claim_at(scripted)
+
+
+async def test_a_store_that_ignores_if_match_on_a_missing_object_is_keyed(scripted):
+    scripted.answer = lambda got: (200, {}, b"") if ".probe-" in got.path else empty_store(got)
+    resource = await claim_at(scripted)
+    assert (resource.guarantee, resource.absence_is_final) == (Guarantee.KEYED, False)
+    assert [each.method for each in scripted.requests if ".probe-" in each.path] == ["PUT", "DELETE"]
+
+
+async def test_versioning_is_warned_of_once(s3):
+    s3.call("PUT", "/bucket?versioning", b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
+    async with closing(S3Subject(s3).node()) as resource:
+        await resource.open()
+        with capture_logs() as logs:
+            await resource.claim(token(1), "n1")
+            await resource.claim(token(2), "n1")
+    assert ["lifecycle" in each["next_step"] for each in logs] == [True]
 
 
 @pytest.mark.parametrize(
     ("answers", "condition"),
     [({}, "If-None-Match"), ({"If-None-Match": 412}, "If-Match"), ({"If-None-Match": 501}, "If-None-Match")],
 )
-async def test_a_store_that_ignores_conditions_is_found_out(answers: dict[str, int], condition: str) -> None:
-    with careless_server(answers) as endpoint:
-        place = S3Place("bucket", "key", "us-east-1", endpoint)
-        resource = S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")
-        with pytest.raises(ConfigurationError, match=f"does not keep to {condition} "):
-            await resource.open()
-        await resource.close()
+async def test_a_store_that_ignores_conditions_is_found_out(scripted, answers, condition):
+    scripted.answer = lambda got: (
+        answers.get("If-Match" if got.headers["If-Match"] else "If-None-Match", 200),
+        {},
+        b"",
+    )
+    with pytest.raises(ConfigurationError, match=f"does not keep to {condition} "):
+        await claim_at(scripted)
 
 
 async def test_a_server_that_is_away_is_no_lost_answer() -> None:
