@@ -103,15 +103,10 @@ class HttpClient:
 
         if self._transport is None:
             raise NotSent("not open")
-        sent = False
-
-        async def trace(event: str, _: object) -> None:
-            nonlocal sent
-            sent = sent or event.endswith("send_request_headers.started")
-
+        progress = _Progress()
         request = _request(method, url, headers, content)
         timeout = httpx.Timeout(self._answer_s, connect=self._connect_s)
-        request.extensions = {"timeout": timeout.as_dict(), "trace": trace}
+        request.extensions = {"timeout": timeout.as_dict(), "trace": progress.trace}
         try:
             # The library bounds each wait; this bounds all of them, so that a slow drip is no answer.
             async with asyncio.timeout(self._connect_s + self._answer_s):
@@ -121,7 +116,7 @@ class HttpClient:
                 finally:
                     await response.aclose()
         except (httpx.HTTPError, OSError, UnicodeError) as error:
-            raise (NoAnswer if sent else NotSent)(str(error) or type(error).__name__) from error
+            raise (NoAnswer if progress.sent else NotSent)(str(error) or type(error).__name__) from error
 
     async def _read(self, response: Any, whole: bool) -> bytes:
         body = bytearray()
@@ -132,6 +127,20 @@ class HttpClient:
                     raise TooLarge(f"the answer is larger than {self._body_bytes_max} bytes")
                 return bytes(body[: self._body_bytes_max])
         return bytes(body)
+
+
+class _Progress:
+    """How far one request got, from httpcore's trace extension."""
+
+    sent = False
+
+    async def trace(self, event: str, details: Mapping[str, Any]) -> None:
+        if event.endswith("send_request_headers.started"):
+            self.sent = True
+        elif event == "connection.connect_tcp.complete":
+            self._stream = details["return_value"]
+        elif event == "connection.start_tls.failed":
+            await self._stream.aclose()  # httpcore leaves the socket open when a handshake is cancelled.
 
 
 def _request(method: str, url: str, headers: Mapping[str, str], content: bytes | None) -> httpx.Request:
