@@ -10,16 +10,20 @@ from collections.abc import Mapping
 from ...raft.effects.resources.http_client import HttpClient
 from ...raft.effects.resources.http_secrets import origin
 from ...raft.logs import get_logger
-from ...transport.http_server import HttpServer
+from ...transport.descriptors import provide_descriptors
+from ...transport.http_server import CONNECTIONS_MAX, HttpServer
 from .forwarding import FencedProxy
 from .marks import Marks
 from .settings import ProxySettings
+
+UPSTREAM_CONNECTIONS = 100
 
 _LOG = get_logger("fencepost.proxy")
 
 
 async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> int:
     """Serve until SIGTERM or SIGINT. The exit code. Raises :class:`ConfigurationError` when it cannot start."""
+    provide_descriptors(connections=CONNECTIONS_MAX, for_resources=UPSTREAM_CONNECTIONS)
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -38,7 +42,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         settings.upstream,
         connect_ns=settings.connect_timeout_ns,
         answer_ns=settings.answer_timeout_ns,
-        connections=100,
+        connections=UPSTREAM_CONNECTIONS,
         body_bytes_max=settings.answer_bytes_max,
     )
     proxy = FencedProxy(

@@ -8,9 +8,8 @@ from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.effects.modes import FenceMode
-from ...raft.values import InvalidValue, decode_text
 from ..config_resources import VARIABLE
-from ..settings import ADDRESS, BOOL, DURATION, NAME, PATH, TEXT, Document, choice, setting, size
+from ..settings import ADDRESS, BOOL, DURATION, NAME, PATH, TEXT, Document, choice, read_file_text, setting, size
 
 _S = 1_000_000_000
 
@@ -69,9 +68,9 @@ def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
     """Read `[proxy]` of ``path``; other tables may be a node's. Raises :class:`ConfigurationError`, naming each
     problem with its line."""
     try:
-        text = decode_text(path.read_bytes())
-    except (OSError, InvalidValue) as error:
-        raise ConfigurationError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from error
+        text = read_file_text(path)
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from error
     document = Document(str(path), text, path.absolute().parent)
     if not document.problems and "proxy" not in document.root:
         document.problem(["proxy"], "missing: a table [proxy] with listen, upstream, fence and cluster")
