@@ -204,7 +204,10 @@ class Renderer:
         if self.closed:
             return
         try:
-            sys.stdout.write(text + end)
+            try:
+                sys.stdout.write(text + end)
+            except UnicodeEncodeError:  # Not a UTF-8 locale. JSON escapes lose nothing.
+                sys.stdout.write("".join(each if each.isascii() else json.dumps(each)[1:-1] for each in text) + end)
             sys.stdout.flush()
         except BrokenPipeError:
             self.closed = True

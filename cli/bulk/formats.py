@@ -54,7 +54,9 @@ def _by_format(text: IO[str], id_field: str) -> Iterator[Record]:
         if (size := size + len(line)) > _PREAMBLE_CHARACTERS_MAX:
             break
         for delimiter in ",;\t|":
-            names = [name.strip() for name in next(csv.reader([line[:_CHUNK]], delimiter=delimiter))]
+            names = [
+                name.strip() for name in next(csv.reader([line[:_CHUNK]], delimiter=delimiter, skipinitialspace=True))
+            ]
             if id_field in names:
                 return _csv_rows(head, lines, names, delimiter)
     if first := next(filter(str.strip, head), "").strip():
@@ -121,8 +123,9 @@ def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter
                 raise csv.Error(f"a row is {TOO_LONG}")
             yield line
 
+    padded = head[-1].count(f"{delimiter} ") == head[-1].count(delimiter) > 0
     csv.field_size_limit(RECORD_CHARACTERS_MAX)
-    reader = csv.reader(bounded(), delimiter=delimiter, strict=True)
+    reader = csv.reader(bounded(), delimiter=delimiter, strict=True, skipinitialspace=padded)
     try:
         for cells in reader:
             number, size = len(head) + reader.line_num, 0

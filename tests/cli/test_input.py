@@ -1,6 +1,7 @@
 """Files, pipes and names as submitters have them."""
 
 import gzip
+import io
 import json
 import subprocess
 import tracemalloc
@@ -10,6 +11,7 @@ import pytest
 from fencepost.cli.bulk.formats import records
 from fencepost.cli.bulk.rows import find
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin_has_input
+from fencepost.cli.output import Renderer
 from fencepost.raft.core.errors import CommandInvalid
 
 from .running import PROGRAM, environment, run, run_json
@@ -25,6 +27,7 @@ FORMATS = {
     "pages": "".join(f"[{line}]" for line in LINES),
     "indented objects": "\n".join(json.dumps(row, indent=2) for row in ROWS),
     "csv": CSV.format(","),
+    "padded csv": CSV.format(", "),
     "excel": "sep=;\n" + CSV.format(";"),
     "tsv": CSV.format("\t"),
 }
@@ -95,6 +98,12 @@ def test_keys_with_dots():
 def test_names_in_any_script_are_accepted_and_printed(cluster, name):
     result = run("submit", "ledger", "credit", "--id", name, "--lane", name, "--endpoints", cluster.endpoints)
     assert (result.exit_code, result.stdout.count(name)) == (0, 2)
+
+
+def test_output_in_an_ascii_locale_is_escaped(monkeypatch):
+    monkeypatch.setattr("sys.stdout", stdout := io.TextIOWrapper(io.BytesIO(), "ascii"))
+    Renderer(format="jsonl").stream("Row", {"name": "Zoë😀"})
+    assert json.loads(stdout.buffer.getvalue())["name"] == "Zoë😀"
 
 
 def test_a_piped_payload_is_left_unread_with_a_warning(cluster):
