@@ -1,0 +1,177 @@
+"""Values through every entrance of a real node, to a handler and back."""
+
+import asyncio
+import os
+import pty
+import shlex
+import subprocess
+import uuid
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from hypothesis import example, given, settings
+
+from fencepost import Client, Command, CommandInvalid, OperationIdReused, Outbox
+from fencepost.cli.local_cluster import LocalCluster
+from fencepost.raft.values import DEPTH_MAX, dumps, parse
+from tests.embedding.support import Embedded
+from tests.strategies import exact, json_texts
+
+from .running import PROGRAM, environment, run
+
+pytestmark = pytest.mark.servers
+
+DEFINITIONS = """
+[resources.mirror]
+kind = "python"
+guarantee = "keyed"
+[resources.mirror.effects.echo]
+handler = "mirror:echo"
+"""
+LONG = "[98765432109876543.21, 89490200001234567890]"
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("mirror")
+    (folder / "mirror.py").write_text("async def echo(context, payload):\n    return payload\n")
+    path = {"PYTHONPATH": f"{folder}:{environment()['PYTHONPATH']}"}
+    cluster = LocalCluster(folder / "c", nodes=["n1"], definitions=DEFINITIONS, environment=path)
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        runner.run(cluster.__aenter__())
+        try:
+            cluster.start()
+            runner.run(cluster.ready())
+            yield cluster.endpoints["n1"]
+        finally:
+            runner.run(cluster.__aexit__(None, None, None))
+
+
+def cli(endpoint, *words, **keywords):
+    return run("--endpoints", endpoint, *words, **keywords)
+
+
+async def submit_bytes(endpoint, operation_id, payload):
+    async with Client([endpoint]) as client:
+        return await client.submit(Command(operation_id, "mirror", "echo", "", payload))
+
+
+@settings(max_examples=25)
+@given(text=json_texts())
+@example(text=LONG)
+@example(text="[" * (DEPTH_MAX - 2) + LONG + "]" * (DEPTH_MAX - 2))
+def test_command_line_bulk_and_client(endpoint, text):
+    single = cli(endpoint, "submit", "-o", "json", "mirror", "echo", "--", text)
+    assert exact(single.stdout)["result"] == exact(text)
+    line = f'{{"id": "{(name := str(uuid.uuid4()))}", "v": {text}}}'
+    assert cli(endpoint, "submit", "mirror", "echo", "--bulk", "-", input=line).exit_code == 0
+    assert exact(cli(endpoint, "command", "show", name, "-o", "jsonl").stdout)["result"] == exact(line)
+    assert exact(asyncio.run(submit_bytes(endpoint, uuid.uuid4(), text.encode())).result) == exact(text)
+
+
+def test_long_numbers_in_every_output(endpoint):
+    for output in ("table", "tsv", "jsonl"):
+        assert LONG in cli(endpoint, "submit", "mirror", "echo", LONG, "--id", "long", "-o", output).stdout
+        assert LONG in cli(endpoint, "command", "show", "long", "-o", output).stdout
+    assert f'"result": {LONG}' in cli(endpoint, "command", "list", "--limit", "1000", "-o", "jsonl").stdout
+    assert f'"payload": {LONG}' in cli(endpoint, "log", "tail", "-o", "jsonl").stdout
+
+
+def test_a_command_stored_rounded_replays_and_a_different_one_does_not(endpoint):
+    def submit(name, payload):
+        return cli(endpoint, "submit", "mirror", "echo", payload, "--id", name, "-o", "json")
+
+    asyncio.run(submit_bytes(endpoint, "old", b"[1.1,1000.0,9.876543210987654e+16]"))
+    again = submit("old", "[1.10, 1e3, 98765432109876543.21]")
+    assert exact(again.stdout)["replayed"]
+    assert "rounded" in again.stderr
+    line = '{"id": "old", "v": [1.10, 1e3, 98765432109876543.21]}'
+    assert cli(endpoint, "submit", "mirror", "echo", "--bulk", "-", "--payload-field", "v", input=line).exit_code == 0
+    assert submit("old", "[1.11, 1e3, 98765432109876543.21]").exit_code == 6
+    assert [submit("new", f"98765432109876543.{cents}").exit_code for cents in (21, 210, 22)] == [0, 0, 6]
+
+
+@pytest.mark.parametrize(
+    ("words", "name", "meant"),
+    [("miror echo --id -x", "-x", "mirror"), ("mirror eco --bulk -", "row", "echo")],
+)
+def test_a_misspelt_name_is_reported_with_a_cancel_command_that_works(endpoint, monkeypatch, words, name, meant):
+    monkeypatch.setattr("fencepost.cli.unknown_names._LOOKUP_S", 60)
+    result = cli(endpoint, "submit", *words.split(), "--wait", "committed", "-q", input='{"id": "row"}')
+    assert result.exit_code == 0
+    assert f"did you mean {meant!r}?" in result.stderr
+    confirm = ["--yes"] if "--bulk" in words else []
+    cancelled = cli(endpoint, *shlex.split(result.stderr.partition("to cancel: fencepost")[2]), *confirm)
+    assert cancelled.exit_code == 0, cancelled.stderr
+    assert exact(cli(endpoint, "command", "show", "-o", "json", "--", name).stdout)["state"] == "cancelled"
+
+
+@pytest.mark.parametrize(("answer", "code"), [("n", 2), ("y", 0)])
+def test_a_terminal_is_asked_before_an_unknown_name_is_committed(endpoint, answer, code):
+    ours, theirs = pty.openpty()
+    words = ["--endpoints", endpoint, "submit", "mirror", "ehco", "--id", answer, "--wait", "committed"]
+    try:
+        os.write(ours, f"{answer}\n".encode())
+        done = subprocess.run([*PROGRAM, *words], stdin=theirs, stderr=theirs, env=environment(), timeout=60)
+    finally:
+        os.close(ours)
+        os.close(theirs)
+    assert done.returncode == code
+    assert (cli(endpoint, "command", "show", answer).exit_code == 0) == (answer == "y")
+
+
+def mirror(payload_type):
+    outbox, received = Outbox(), []
+    outbox.handlers("mirror", guarantee="keyed")
+
+    @outbox.effect("echo", resource="mirror", payload=payload_type)
+    async def echo(context, payload):
+        received.append(payload)
+        return payload
+
+    return outbox, echo, received
+
+
+async def test_embedded(tmp_path):
+    outbox, echo, _ = mirror(Any)
+    loop = asyncio.get_running_loop()
+
+    async def echoed(value):
+        return await (await outbox.submit(echo, value, id=uuid.uuid4())).result()
+
+    @settings(max_examples=40)
+    @given(json_texts())
+    @example(LONG)
+    def round_trip(text):
+        assert exact(dumps(asyncio.run_coroutine_threadsafe(echoed(parse(text)), loop).result())) == exact(text)
+
+    async with Embedded(tmp_path, make=lambda: outbox):
+        await asyncio.to_thread(round_trip)
+        with pytest.raises(CommandInvalid, match=r"Infinity is not a JSON number at \$\.a"):
+            await echoed({"a": 1e999})
+
+
+@dataclass
+class Order:
+    amounts: list[Decimal]
+    tags: set[str]
+
+
+async def test_typed_payloads_keep_decimals_and_replay_sets_stored_in_any_order(tmp_path):
+    outbox, echo, received = mirror(Order)
+    amounts = [Decimal("1.10"), Decimal("98765432109876543.21")]
+    async with Embedded(tmp_path, make=lambda: outbox) as cluster:
+        address = cluster.settings_of("n1").client
+        await submit_bytes(address, "numbers", b'{"amounts":[1.10,98765432109876543.21],"tags":["a","b","c"]}')
+        await submit_bytes(address, "short", b'{"amounts":[0.1],"tags":[]}')
+        await submit_bytes(address, "old", b'{"amounts":["1.10","98765432109876543.21"],"tags":["c","a","b"]}')
+        order = Order(amounts, set("abc"))
+        handle = await outbox.submit(echo, order, id="old")
+        assert (await handle.committed()).replayed
+        assert (await handle.result())["tags"] == ["a", "b", "c"]
+        for other in (Order(amounts, set("abd")), Order(amounts[::-1], set("abc"))):
+            with pytest.raises(OperationIdReused):
+                await (await outbox.submit(echo, other, id="old")).committed()
+    assert received == [order, Order([Decimal("0.1")], set()), order]
