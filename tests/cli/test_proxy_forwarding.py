@@ -17,8 +17,8 @@ from fencepost.cli.proxy.marks import Bearer, Marks, Stored
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.modes import FenceMode
-from fencepost.raft.effects.resources.http_client import HttpClient
-from fencepost.transport.http_server import HttpServer, _Connection
+from fencepost.raft.effects.resources.http_client import HttpClient, _request
+from fencepost.transport.http_server import HttpServer, _encode
 
 from ..core.planting import planted
 from ..servers.http_api import HttpApi, http_api, http_api_server
@@ -195,7 +195,7 @@ async def dots(between: Between) -> None:
 @pytest.mark.parametrize(
     ("function", "line", "fault", "test"),
     [
-        (HttpClient.request, 'value.encode("latin-1")', "value", test_headers_pass_byte_by_byte_in_both_directions),
+        (_request, '.encode("latin-1")', ".encode()", test_headers_pass_byte_by_byte_in_both_directions),
         (FencedProxy._stored, "value.encode(encoding).decode(\"latin-1\")", "value",
          test_headers_pass_byte_by_byte_in_both_directions),
         (FencedProxy._stored, "dropped = _DROPPED_FROM_ANSWERS | named",
@@ -212,7 +212,7 @@ async def dots(between: Between) -> None:
          test_a_fence_file_that_fails_is_told_by_the_proxy_and_nothing_is_sent),
         (FencedProxy.__call__, "contextlib.suppress(sqlite3.Error)", "contextlib.suppress(ZeroDivisionError)",
          test_a_stale_leader_is_refused_even_where_that_cannot_be_counted),
-        (_Connection._write, "elif body or answer.body:", "else:",
+        (_encode, "elif body or answer.body:", "else:",
          test_an_answer_to_head_claims_no_length_that_nobody_knows),
     ],
 )  # fmt: skip
