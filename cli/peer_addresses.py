@@ -11,6 +11,7 @@ from ..raft.core.events import RoleChange
 from ..raft.core.step import Raft
 from ..raft.logs import get_logger
 from ..raft.node.observers import Onlooker
+from ..transport.address import is_wildcard
 
 _LOG = get_logger("fencepost")
 
@@ -58,6 +59,8 @@ class PeerAddresses(Onlooker):
                 file=sorted(self._configured),
                 cluster=sorted(members),
             )
+        if wildcards := sorted(node for node, address in self._configured.items() if is_wildcard(address)):
+            _LOG.warning("[peers] has a wildcard address, which reaches only this machine", nodes=wildcards)
         unknown = sorted(members - set(self.current()))
         if unknown:
             _LOG.warning("members whose address nobody has given; they can only dial this node", nodes=unknown)

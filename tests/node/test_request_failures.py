@@ -1,0 +1,39 @@
+"""An exception while one request is handled fails that request, and the node continues."""
+
+import pytest
+
+from fencepost.raft.core.errors import Outcome
+from fencepost.raft.node import members, service
+from fencepost.raft.ports import AnswerStatus, Wait
+
+from .world import World
+
+
+def broken(*_):
+    raise ValueError("bug")
+
+
+def test_a_call_that_raises_after_its_change_was_committed_is_unknown(monkeypatch):
+    with World(seed=1) as world:
+        leader = world.active_leader()
+        monkeypatch.setattr(members, "configuration_json", broken)
+        error = world.error(leader, "member.add", node="n9", address="127.0.0.1:9", learner=True)
+        assert (error.code, error.outcome) == ("INTERNAL", Outcome.UNKNOWN)
+        assert "n9" in leader.loop.raft.configuration.learners
+        world.done(leader, "a")
+
+
+@pytest.mark.parametrize(
+    ("step", "status"), [("decode_submission", AnswerStatus.REFUSED), ("_done_answer", AnswerStatus.UNKNOWN)]
+)
+def test_a_submission_that_raises_is_refused_only_if_it_was_not_committed(monkeypatch, step, status):
+    def once(*_):
+        monkeypatch.undo()
+        broken()
+
+    with World(seed=1) as world:
+        leader = world.active_leader()
+        monkeypatch.setattr(service, step, once)
+        requests = world.submit(leader, "a", "b", wait=Wait.COMMITTED)
+        assert [world.answer(request).status for request in requests] == [status, AnswerStatus.DONE]
+        assert ("a" in leader.machine.operations) == (status is AnswerStatus.UNKNOWN)
