@@ -18,10 +18,10 @@ from .request_batch import RequestBatch, Send
 _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
     "redrive": ("dead",),
-    "resolve": ("in-doubt", "dead"),
+    "resolve": ("in-doubt", "dead", "retry-wait"),
     "discard": ("dead",),
 }
-"""The states in which each request is valid."""
+"""The values of ``--state`` for each request."""
 
 _COLUMNS = (
     Column.of("id"),
@@ -96,7 +96,8 @@ def redrive(note: str, not_applied: bool, **selection: Any) -> None:
     short_help="Record the outcome of commands in doubt.",
     help="Record the outcome of a command in doubt, after you have checked the resource. Nothing is executed. done: "
     "it succeeded. failed: it was not applied, and becomes a dead letter. A dead letter that was applied after all "
-    "can be resolved as done; filters select dead letters only with --state dead." + _SELECTION_HELP,
+    "can be resolved as done. A command that is being retried after an unknown outcome can be resolved too. "
+    "Filters select commands in doubt unless --state is given." + _SELECTION_HELP,
 )
 @_selection
 @click.option("--as", "outcome", type=click.Choice(["done", "failed"]), required=True, help="The outcome.")
@@ -109,7 +110,7 @@ def resolve(outcome: str, note: str, result: str, **selection: Any) -> None:
         raise CommandInvalid(f"--result: {error}; nothing was committed") from error
     if outcome == "failed" and selection["state"] == "dead":
         raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
-    states = _STATES["resolve"] if outcome == "done" and selection["operation_id"] else ("in-doubt",)
+    states = ("in-doubt", "dead") if outcome == "done" and selection["operation_id"] else ("in-doubt",)
     _run("resolve", lambda client, each: client.resolve(each, outcome, note=note, result=text), states, **selection)
 
 
@@ -153,7 +154,8 @@ def _run(
             session.render.notice(f"more may match: --after-index {following}")
     elif dry_run:
         rows = [dict(session.run(lambda client: get_command(client, operation_id)))]
-        if rows[0]["state"] not in states:
+        retried = verb == "resolve" and rows[0].get("may_have_been_applied") and rows[0]["state"] in _STATES["cancel"]
+        if rows[0]["state"] not in states and not retried:
             raise WrongState(f"cannot {verb} command {operation_id!r}: it is {rows[0]['state']}")
     else:
         _send_one(session, send, operation_id)

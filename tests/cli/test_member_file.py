@@ -54,6 +54,13 @@ def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(cluster: Fak
     assert path.read_text().endswith("\n" + SHARED), "as it stands, comments included"
 
 
+def test_a_wildcard_address_is_not_handed_out(cluster, tmp_path):
+    cluster.members.configuration = Configuration(("n1",))
+    like(tmp_path, GOOD.replace("127.0.0.1", "0.0.0.0"))
+    assert "no address of n1 is known" in run(*config(cluster, tmp_path)).stderr
+    assert load(tmp_path / "n4.toml").peers == {}
+
+
 def test_the_peers_are_those_of_the_cluster_and_not_of_the_file_s57(cluster: FakeCluster, tmp_path: Path) -> None:
     cluster.members.configuration = Configuration(("n1", "n2", "n5"), addresses=(("n5", "10.0.0.5:7001"),))
     like(tmp_path)
