@@ -15,11 +15,7 @@ _DOWN = ("connection refused", "no answer")
 
 
 def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Path]) -> None:
-    """Put the missing majority into ``error.next_step``, if that is what its lines say.
-
-    ``folders`` are where the configuration files of the nodes may lie; the one of a node that is
-    down is named. Nothing changes when enough nodes answer: then the cause is another.
-    """
+    """If ``error`` shows that a majority is down, suggest starting a node. ``folders`` are searched for its file."""
     said = dict(line.split("  ", 1) for line in error.tried if "  " in line)
     down = [address for address in endpoints if said.get(address, "").startswith(_DOWN)]
     need = len(endpoints) // 2 + 1

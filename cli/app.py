@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LEFTOVER_THREADS_S = 1.0
-"""How long a process that is done waits for threads that are not."""
+"""How long a finished process waits for its remaining threads."""
 
 _ARGUMENTS = "fencepost.arguments"
 _FLAGS = "fencepost.flags"
@@ -95,7 +95,7 @@ class Session:
 
 
 def current_session() -> Session:
-    """The session of the command under way. Raises ConfigurationError for settings that are wrong."""
+    """The session of the running command. Raises ConfigurationError for invalid settings."""
     meta = click.get_current_context().meta
     session = meta.get(_SESSION)
     if session is None:
@@ -124,7 +124,7 @@ def _global_options() -> list[click.Option]:
         option("--time", metavar="relative|iso", help="How times are shown."),
         option("--color", metavar="auto|always|never", help="Colours (NO_COLOR is honoured)."),
         option("-q", "--quiet", is_flag=True, help="No notices."),
-        option("-v", "--verbose", is_flag=True, help="More about errors."),
+        option("-v", "--verbose", is_flag=True, help="Show tracebacks of internal errors."),
     ]
 
 
@@ -158,7 +158,7 @@ class _Documented(click.Command):
 
 
 class FencepostCommand(_Documented):
-    """A command itself, not a group of them."""
+    """A leaf command."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
@@ -188,8 +188,7 @@ class FencepostCommand(_Documented):
 
 
 class FencepostGroup(_Documented, click.Group):
-    """Commands are named with the module that holds them and imported when they are asked for, so
-    that ``fencepost explain`` does not pay for the network."""
+    """A group that imports each command on first use, to keep start-up fast."""
 
     command_class = FencepostCommand
 
@@ -250,7 +249,7 @@ class RootGroup(FencepostGroup):
             error_renderer(arguments).error(error)
             return error.exit_code
         except click.exceptions.NoArgsIsHelpError as error:
-            # A group without a command: its help is the whole answer, and no error beside it.
+            # A group without a command prints only its help.
             click.echo(error.format_message(), err=True)
             return UsageProblem.exit_code
         except click.UsageError as error:
@@ -267,7 +266,7 @@ class RootGroup(FencepostGroup):
             drop_stdout()
             return 0
         except Exception as error:
-            # The last resort: whatever it is, it is a bug of ours and says so (exit code 1).
+            # Any other exception is a bug (exit code 1).
             if "-v" in arguments or "--verbose" in arguments:
                 traceback.print_exc()
             bug = FencepostError(
@@ -320,17 +319,16 @@ def run_async(
     *,
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
 ) -> T:
-    """Run a coroutine to its end. The first SIGINT or SIGTERM cancels it, so that it can say what is
-    known; the second ends the process at once. Raises :class:`Signalled` after a cancelled end."""
+    """Run a coroutine. The first SIGINT or SIGTERM cancels it, so that it can report what it knows, and
+    :class:`Signalled` is raised. The second exits immediately."""
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(_until_signal(make))
 
 
 def end_at_last(code: int) -> threading.Timer:
-    """End this process in :data:`LEFTOVER_THREADS_S`, unless cancelled, whatever its threads still do.
+    """Force an exit after :data:`LEFTOVER_THREADS_S`, unless the timer is cancelled.
 
-    Everything that has to be closed is closed by then. But Python waits for its threads before it
-    ends, and one that hangs in somebody's database or at the disk never does (S45).
+    Python joins its threads at exit, and one that is stuck in a database or on a disk would block that forever.
     """
     end = threading.Timer(LEFTOVER_THREADS_S, os._exit, [code])
     end.daemon = True

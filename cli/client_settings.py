@@ -34,7 +34,7 @@ DEFAULT_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
 
 
 def _parse_endpoints(value: Any, _folder: Path) -> tuple[str, ...]:
-    """A list of addresses, or one text with commas between them."""
+    """A list of addresses, or a comma-separated string."""
     listed = value.split(",") if isinstance(value, str) else value
     if not isinstance(listed, (list, tuple)):
         raise ValueError(f"{show(value)} is not a list of addresses")
@@ -70,9 +70,9 @@ class ClientSettings:
 def resolve(
     flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, folder: Path | None = None
 ) -> ClientSettings:
-    """Put the settings together. ``flags`` by key, only those that were given.
+    """Merge the settings. ``flags`` holds only the flags that were given.
 
-    Raises :class:`ConfigurationError` naming every value that is wrong and where it came from.
+    Raises :class:`ConfigurationError` naming each invalid value and its source.
     """
     environment = os.environ if environment is None else environment
     folder = Path() if folder is None else folder

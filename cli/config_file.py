@@ -307,7 +307,7 @@ def _read_python(
             name=effect, handler=own, timeout_ns=read.timeout_ns or timeout_ns, query=read.query
         )
     if not tables and handler:
-        # One function, no table: the effect is called as the function is.
+        # Without an effects table, the effect is named after the function.
         effect = handler.rpartition(":")[2]
         effects[effect] = PythonEffectConfiguration(name=effect, handler=handler, timeout_ns=timeout_ns)
     elif not tables and resource is not None:

@@ -11,7 +11,7 @@ import click
 from .app import FencepostGroup, RootGroup, end_at_last
 
 HELP = """A replicated outbox, fenced at the resource: committed commands are executed by the active
-leader, and the late write of a former one is refused where it would land.
+leader, and the late write of a deposed leader is refused by the resource.
 
 Exit codes: 0 ok; 1 bug; 2 usage; 3 no endpoint reachable; 4 no leader or no quorum, nothing committed;
 5 outcome unknown; 6 conflict; 7 not found; 8 check failed; 9 auth or TLS; 130, 143 signals.
@@ -51,7 +51,7 @@ def fencepost() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Make a cluster, hand it over, or recover it.",
+    help="Create or recover a cluster, or move leadership.",
     examples=(
         "fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out cluster",
         "fencepost cluster transfer-leader n2",
@@ -70,7 +70,7 @@ def cluster() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Look at the members of the cluster, and change them.",
+    help="List, add and remove members.",
     examples=("fencepost member list", "fencepost member add n4 127.0.0.1:7004"),
     lazy={
         "list": ".commands.member:list_members",
@@ -96,7 +96,7 @@ def node() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Look at commands and their outcomes, and decide about them.",
+    help="Inspect, cancel, retry and resolve commands.",
     examples=("fencepost command list", "fencepost command show order-1001 --history"),
     lazy={
         "list": ".commands.command:list_commands",
@@ -114,7 +114,7 @@ def command() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Look at the protected resources.",
+    help="Inspect and manage resources and their fences.",
     examples=("fencepost resource list", "fencepost resource mode ledger"),
     lazy={
         "list": ".commands.resource:list_resources",
@@ -130,7 +130,7 @@ def resource() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Ask the cluster a question with a yes or a no: exit code 0 or 8.",
+    help="Health checks: exit code 0 or 8.",
     examples=("fencepost check ready", "fencepost check quorum-critical n3"),
     lazy={
         "live": ".commands.check:live",
@@ -146,7 +146,7 @@ def check() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Look at the log, on disk or at a node.",
+    help="Inspect the log, on disk or on a node.",
     examples=("fencepost log tail", "fencepost log verify n1"),
     lazy={
         "tail": ".commands.log:tail",
@@ -160,7 +160,7 @@ def log() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Save the state of the cluster, and begin again from it.",
+    help="Back up and restore the cluster's state.",
     examples=("fencepost snapshot save monday.snapshot", "fencepost snapshot inspect backup.snapshot"),
     lazy={
         "save": ".commands.snapshot:save",
@@ -174,7 +174,7 @@ def snapshot() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Look for what must not happen.",
+    help="Test for safety violations under faults.",
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen run --seeds 1..2"),
     lazy={
         "check": ".commands.jepsen:check",
@@ -188,7 +188,7 @@ def jepsen() -> None:
 
 @click.group(
     cls=FencepostGroup,
-    help="Try the storage, and judge what a crash left of it.",
+    help="Crash-test the storage layer.",
     examples=(
         "fencepost debug storage-workload life --seed 7",
         "fencepost debug storage-recover cut-off --acks cut-off.acks",

@@ -33,7 +33,7 @@ class SavedState(NamedTuple):
     """Without size and checksum."""
     contents: Iterator[bytes]
     last_index: int
-    """Where the log ends. What is behind the label was not known to be committed."""
+    """The end of the log. Entries after the label were not known to be committed."""
 
 
 class ApplicationState:
@@ -106,7 +106,7 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
     """
     root, disk = path.absolute(), RealDisk()
     identity = read_identity(disk, root)
-    # The log first: where the node runs, a snapshot that is published in between reaches further, not less.
+    # Read the log first: a snapshot that a running node publishes in between leaves no gap.
     log = read_log(root, disk)
     file = newest_snapshot(root, identity)
     check_log_follows(root / SNAPSHOTS, None if file is None else file.label, log)
@@ -114,7 +114,7 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
         return identity, SavedState(file.label, verified(disk, file), max(log.last_index, file.label.last_index))
     if not log.commit_index:
         raise NotFound(
-            f"in the log of {path} nothing is known to be committed", next_step="use the directory of another"
+            f"in the log of {path} nothing is known to be committed", next_step="use another node's directory"
         )
     _, _, applier = machines()
     base = None if file is None else file.label

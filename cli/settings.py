@@ -112,7 +112,7 @@ def parse_name(value: Any) -> str:
 
 def _parse_text(value: Any) -> str:
     if not isinstance(value, str) or not value.strip():
-        raise ValueError(f"{show(value)} is not a text")
+        raise ValueError(f"{show(value)} is not a non-empty string")
     return value
 
 
@@ -191,7 +191,7 @@ SQL = Kind("SQL text or @file", _parse_sql)
 
 @dataclass(frozen=True)
 class Setting:
-    """What a dataclass field knows about itself."""
+    """The metadata of a setting's dataclass field."""
 
     key: str
     kind: Kind
@@ -224,7 +224,7 @@ def settings_of(section: type) -> dict[str, tuple[str, Setting]]:
 
 
 def show(value: Any) -> str:
-    """A value as the reader typed it, short."""
+    """A value as the user typed it, shortened."""
     text = f'"{value}"' if isinstance(value, str) else str(value).lower() if isinstance(value, bool) else str(value)
     return text if len(text) <= 80 else text[:77] + "..."
 
@@ -246,7 +246,7 @@ class Problem:
 
 
 class Document:
-    """A TOML file under reading: its tables, where its keys stand, and what is wrong with it."""
+    """A parsed TOML file: its tables, the line of each key, and the problems found so far."""
 
     def __init__(self, name: str, text: str, folder: Path) -> None:
         self.name = name
@@ -338,8 +338,7 @@ _KEY = re.compile(r"\s*([A-Za-z0-9_\"'.-]+)\s*=")
 
 
 def _lines_of_keys(text: str) -> dict[tuple[str, ...], int]:
-    """Where each table and key stands: good enough for messages (a key inside a multi-line string
-    may be mistaken for one, which only ever points at a wrong line)."""
+    """The line of each table and key. Approximate: text in a multi-line string may be taken for a key."""
     found: dict[tuple[str, ...], int] = {}
     section: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), start=1):

@@ -40,22 +40,22 @@ MAGIC = b"fencebak"
 VERSION = 1
 READ_BYTES = 1 << 20
 HEADER_BYTES_MAX = 1 << 24
-"""Far above any configuration; a longer one is damage, and not read into memory."""
+"""A longer header is treated as damage and is not read into memory."""
 
 _START = Struct(">8sHII")
 _CHECK = Struct(">I")
 _LARGEST = (1 << 64) - 1
-"""Takes as much room in a body as any number can."""
+"""The number with the longest encoding."""
 
 
 class BackupLabel(NamedTuple):
-    """What a saved snapshot says of itself."""
+    """The metadata in a backup's header."""
 
     cluster_id: str
     incarnation: int
-    """Of the cluster it was saved from. Whoever restores it goes on with a higher one."""
+    """The source cluster's incarnation. A restore uses a higher one."""
     node_id: str
-    """The node that gave it."""
+    """The node it was saved from."""
     program: str
     """The version of fencepost that saved it."""
     saved_ns: int
@@ -95,7 +95,7 @@ def _body(label: BackupLabel) -> bytes:
 
 
 def _header_bytes(label: BackupLabel) -> int:
-    """How long the header is made: enough for whatever size and checksum turn out to be."""
+    """The header's length, with room for any size and checksum."""
     largest = label._replace(snapshot=label.snapshot._replace(size_bytes=_LARGEST, checksum=_LARGEST))
     needed = _START.size + len(_body(largest)) + _CHECK.size
     return needed + -needed % SECTOR_BYTES
@@ -238,7 +238,7 @@ class BackupDraft:
         self._checksum = int(google_crc32c.extend(self._checksum, data))
 
     def publish(self) -> BackupFile:
-        """Header, sync, name, sync of the folder, in this order (S14)."""
+        """Write the header, sync, rename, then sync the directory. Crash safety depends on this order."""
         snapshot = self._label.snapshot._replace(size_bytes=self._size_bytes, checksum=self._checksum)
         label = self._label._replace(snapshot=snapshot)
         doing, place = "writing", self._temporary
@@ -247,7 +247,7 @@ class BackupDraft:
             doing = "syncing"
             self._file.sync()
             self._file.close()
-            # Once more: it may have come while this one was written.
+            # The file may have been created in the meantime.
             refuse_existing(self._disk, self._path, overwrite=self._overwrite)
             self._check_ours(label)
             doing, place = "naming", self._path
@@ -258,7 +258,7 @@ class BackupDraft:
         return BackupFile(self._path, label, self._contents_at)
 
     def _check_ours(self, label: BackupLabel) -> None:
-        """Who saves under this name as well took what was there for a leftover, and its own may be half written."""
+        """A concurrent save to the same name replaces our temporary file with its own, possibly incomplete one."""
         try:
             self._ours = read_backup(self._disk, self._temporary).label == label
         except (NotFound, SnapshotForeign, SnapshotDamaged, StorageFormatUnknown):
@@ -270,7 +270,7 @@ class BackupDraft:
             )
 
     def discard(self) -> None:
-        """Leave nothing of it. Best effort: what stays has another name, and goes with the next one."""
+        """Remove the temporary file if possible. The next save replaces a leftover."""
         with contextlib.suppress(OSError):
             self._file.close()
         if self._ours:
@@ -279,7 +279,7 @@ class BackupDraft:
 
 
 def refuse_existing(disk: Disk, path: Path, *, overwrite: bool) -> None:
-    """Raises SnapshotExists where something has the name and is not to be replaced, StorageError for no folder."""
+    """Raises SnapshotExists if ``path`` exists without ``overwrite``, StorageError if its directory is missing."""
     try:
         names = disk.list_directory(path.parent)
     except OSError as error:

@@ -1,15 +1,12 @@
-"""Making a new data directory from a saved snapshot, for a cluster that begins again with it.
+"""Creates a data directory from a saved snapshot.
 
-Every node of the restored cluster is made from the same file, by itself: same state, same configuration,
-same incarnation, and an instance id of its own. The incarnation is higher than that of the file, so
-whoever is left of the old cluster is refused by the new nodes, and its tokens by the resources.
+Each node is restored separately from the same file, with the same state, configuration and incarnation and its own
+instance id. The incarnation is higher than the file's, so nodes and resources refuse survivors of the old cluster.
 
-Crash-safe as formatting is: the identity gets its name last, when the snapshot has been written and
-read back. Until then the directory holds ``identity.restoring``: no node starts on it, and the next
-restore into it starts over.
+For crash safety the identity file is renamed last, after the snapshot has been written and read back. Until then the
+directory holds ``identity.restoring``: no node starts on it, and the next restore starts over.
 
-The log of the new directory is empty and goes on behind the snapshot. Its term is therefore that of the
-snapshot, with no vote: in the new incarnation nobody has voted yet, and the first leader's is higher.
+The new log is empty and continues after the snapshot, in its term and with no vote.
 """
 
 from __future__ import annotations
@@ -54,7 +51,7 @@ _log = get_logger("fencepost.storage")
 
 _EMPTY = frozenset({LOCK, "lost+found"})
 _UNFINISHED = frozenset({RESTORING, LOG, SNAPSHOTS, BOOT, INSTANCES})
-"""What a restore that was cut short may have left, with :data:`RESTORING` among it."""
+"""What an interrupted restore may leave."""
 
 WRITING = "restoring" + TEMPORARY
 
@@ -138,7 +135,7 @@ def restore_directory(
 
 
 def _refuse_occupied(disk: Disk, root: Path) -> None:
-    """Before anything is touched: only nothing, or what a restore left that was cut short, may be there."""
+    """Accept only an empty directory or the remains of an interrupted restore."""
     if not is_directory(disk, root):
         return
     names = {name.removesuffix(TEMPORARY) for name in names_in(disk, root)} - _EMPTY
@@ -153,7 +150,7 @@ def _refuse_occupied(disk: Disk, root: Path) -> None:
 
 
 def _clear(disk: Disk, root: Path) -> None:
-    """Away with what an interrupted restore left. Nothing of it has ever been used."""
+    """Delete the remains of an interrupted restore, which no node has used."""
     try:
         for folder in (LOG, SNAPSHOTS):
             if is_directory(disk, root / folder):
@@ -179,6 +176,6 @@ def _write_snapshot(
     written = draft.publish()
     if written.label != snapshot:
         raise damaged(file.path, "its contents are not what its header says")
-    # What was written, and not what was read: the disk may have made something else of it.
+    # Read the copy back: the disk may have corrupted it.
     verify(disk, written)
     read_state(verified(disk, written))

@@ -1,7 +1,4 @@
-"""``fencepost check``: questions with a yes or a no, for scripts, probes and whoever is about to stop a node.
-
-Each asks once. ``fencepost wait`` asks until it holds.
-"""
+"""``fencepost check``: one-shot health checks for scripts and probes. ``fencepost wait`` polls instead."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from .member import SILENT_S, is_responsive, members_of
 from .status import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
 
 LAG_ENTRIES_MAX = 10_000
-"""What a follower may lack and still count as ready (``/readyz``)."""
+"""The lag at which a follower still counts as ready, as in ``/readyz``."""
 
 _COLUMNS = (
     Column.of("what", "name"),
@@ -33,7 +30,7 @@ def _row(name: str, ok: bool, found: str, **more: Any) -> Row:
 
 
 def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str) -> None:
-    """The rows, then whether all are well. Raises CheckFailed that says ``failed`` and which are not."""
+    """Print the rows. Raises CheckFailed, naming those that failed."""
     bad = [row["name"] for row in rows if not row["ok"]]
     session.render.show("Check", {"check": check, "ok": not bad, "items": list(rows)}, _COLUMNS, rows="items")
     if bad:
@@ -47,9 +44,8 @@ def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_s
     cls=FencepostCommand,
     examples=("fencepost check live", "fencepost check live -o json"),
     short_help="Whether every endpoint answers.",
-    help="Whether every endpoint answers. That says that the processes live and nothing of the cluster: a node "
-    "without a quorum is alive, and to restart it makes nothing better. Exit code 8 when one does not answer, 3 when "
-    "none does.",
+    help="Check that every endpoint answers. A node without a quorum still passes, because restarting it would not "
+    "help. Exit code 8 if one does not answer, 3 if none does.",
 )
 def live() -> None:
     session = current_session()
@@ -68,8 +64,8 @@ def live() -> None:
     cls=FencepostCommand,
     examples=("fencepost check ready", "fencepost check ready --timeout 1s -o json"),
     short_help="Whether commands are being executed.",
-    help="Whether commands are being executed: a confirmed leader, and every required resource active there. A "
-    "resource that is not required is shown, and is no failure. Exit code 8 when not, 4 when there is no leader.",
+    help="Check that the leader is confirmed and every required resource is active. Optional resources are shown but "
+    "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
 )
 def ready() -> None:
     session = current_session()
@@ -93,15 +89,15 @@ def ready() -> None:
     cls=FencepostCommand,
     examples=("fencepost check lag", "fencepost check lag --entries 100 -o json"),
     short_help="Whether every member keeps up.",
-    help="Whether every member has the log of the leader and has heard of it lately, as the leader knows it. Exit code "
-    f"8 when one lacks more than --entries, or has answered nothing for {SILENT_S:g} s.",
+    help="Check replication lag as the leader sees it. Exit code 8 if a member is more than --entries behind, or has "
+    f"not answered for {SILENT_S:g} s.",
 )
 @click.option(
     "--entries",
     type=click.IntRange(0),
     default=LAG_ENTRIES_MAX,
     show_default=True,
-    help="So many entries may be missing.",
+    help="The maximum lag in entries.",
 )
 def lag(entries: int) -> None:
     session = current_session()
@@ -112,7 +108,7 @@ def lag(entries: int) -> None:
         ok = is_responsive(member) and behind <= entries
         found = f"{_last_contact(member)}; lacks {behind} entries"
         rows.append(_row(member["node"], ok, found, behind=behind, part=member["part"]))
-    _show(session, "lag", rows, "behind, or not heard of", "fencepost member list")
+    _show(session, "lag", rows, "lagging or unresponsive", "fencepost member list")
 
 
 def _last_contact(member: Mapping[str, Any]) -> str:
@@ -126,8 +122,8 @@ def _last_contact(member: Mapping[str, Any]) -> str:
     cls=FencepostCommand,
     examples=("fencepost check quorum-critical n3", "fencepost check quorum-critical n3 -o json"),
     short_help="Whether the cluster can spare a node.",
-    help="Whether the others are a majority without NODE, as the leader knows them: whether it may be stopped now. "
-    f"A voter that has answered nothing for {SILENT_S:g} s does not count. Exit code 8 when NODE is needed.",
+    help="Check that NODE can be stopped without losing the majority. A voter that has not answered the leader for "
+    f"{SILENT_S:g} s does not count. Exit code 8 if NODE is needed.",
 )
 @click.argument("node")
 def quorum_critical(node: str) -> None:
@@ -159,9 +155,9 @@ def quorum_critical(node: str) -> None:
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost check fences", "fencepost check fences -o json"),
-    short_help="Whether every fence stands at the leader's token.",
-    help="Whether the fence of every resource, read there, stands at the token that the leader acts under. A lower one "
-    "lets a former leader through, a higher one refuses this leader. Exit code 8 when one differs or cannot be read.",
+    short_help="Whether every fence has the leader's token.",
+    help="Check that the token stored in each resource equals the leader's. A lower one admits a deposed leader; a "
+    "higher one refuses this leader. Exit code 8 if one differs or cannot be read.",
 )
 def fences() -> None:
     session = current_session()
@@ -176,7 +172,7 @@ def fences() -> None:
         elif wanted is None or token == wanted:
             found = f"{token_text(token)}, held by {fence['holder']}"
         else:
-            found = f"stands at {token_text(token)}, and the leader acts under {token_text(wanted)}"
+            found = f"stands at {token_text(token)}, but the leader's token is {token_text(wanted)}"
         ok = not fence["error"] and token is not None and token == wanted
         rows.append(_row(name, ok, found, guarantee=fence["guarantee"], token=token, leader_token=wanted))
     _show(session, "fences", rows, "not the leader's fence", "fencepost resource fences")

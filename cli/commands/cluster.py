@@ -25,7 +25,7 @@ _RESOURCE_EXAMPLE = """
 # A resource is what commands act on. Every node needs the same definitions.
 #
 # [resources.ledger]
-# kind = "sqlite"                  # fenced: the database refuses a former leader's late write
+# kind = "sqlite"                  # fenced: the database refuses a deposed leader's late write
 # path = "ledger.db"
 # schema = "CREATE TABLE IF NOT EXISTS entries(account TEXT NOT NULL, cents INTEGER NOT NULL)"
 # [resources.ledger.effects.credit]
@@ -50,7 +50,7 @@ _RESOURCE_EXAMPLE = """
     "--resources",
     metavar="FILE",
     type=click.Path(path_type=Path),
-    help="TOML with [resources.…] tables to put into every node's file. Relative paths in it count from DIR.",
+    help="TOML with [resources.…] tables to put into every node's file. Relative paths in it start at DIR.",
 )
 def init(nodes: str, out: Path, cluster_id: str | None, resources: Path | None) -> None:
     render = current_session().render
@@ -132,7 +132,7 @@ def _read_resources(path: Path) -> str:
     except ValueError as error:
         raise UsageProblem(f"--resources: {error}; nothing was written") from error
     if others:
-        # Whatever else it holds would stand in a node's file a second time, or in a section it does not belong to.
+        # Other keys would be duplicated in the node's file, or end up in the wrong section.
         names = ", ".join(f"{key!r}" for key in others)
         raise UsageProblem(f"--resources: {path} holds {names} beside 'resources'; nothing was written")
     return text
@@ -161,11 +161,11 @@ def node_tables(
     join: bool = False,
     incarnation: int = 1,
 ) -> str:
-    """The tables of a node's file that are its own; ``addresses`` are peer addresses by node id."""
+    """The node-specific tables of its file. ``addresses`` are peer addresses by node id."""
     peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if incarnation > 1:
-        waits += f"incarnation = {incarnation}    # how often the cluster was restored or recovered, and one\n"
+        waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
     return (
         f"[cluster]\nid = {_text(cluster)}\n{waits}\n"
         f"[node]\nid = {_text(node)}\ndata_dir = {_text(node)}\n"
@@ -183,7 +183,7 @@ def _client_file(cluster: str, addresses: dict[str, str]) -> str:
 
 
 def write_new(out: Path, files: dict[Path, str]) -> None:
-    """Write files into folder ``out``, which is made. Raises ConfigurationError if one of them is there already."""
+    """Create ``out`` and write the files. Raises ConfigurationError if one already exists."""
     taken = [str(path) for path in files if os.path.exists(path)]
     if taken:
         raise ConfigurationError(

@@ -1,4 +1,4 @@
-"""``fencepost command list|show|watch``: commands and what became of them."""
+"""``fencepost command list|show|watch``: commands and their outcomes."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def find_commands(
     "list",
     cls=FencepostCommand,
     examples=("fencepost command list", "fencepost command list --state failed --resource ledger --limit 20"),
-    help="Commands in log order, as the leader knows them.",
+    help="List commands in log order.",
 )
 @filter_options(list(OperationState), limit=100)
 def list_commands(state: str | None, **filters: Any) -> None:
@@ -89,18 +89,18 @@ def list_commands(state: str | None, **filters: Any) -> None:
     body = {"items": found, "next_after_index": following if more else None}
     render.show("CommandList", body, list_columns(render), rows="items", footer=footer)
     if more and render.format in ("tsv", "jsonl"):
-        # Rows alone have no place to say that they are not all of them.
+        # These formats have no footer.
         render.notice(footer[0])
 
 
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost command show order-1001", "fencepost command show order-1001 --history"),
-    short_help="One command, with --history step by step.",
-    help="One command: its state, result, and with --history every step with attempt and token.",
+    short_help="Show one command.",
+    help="Show the state and result of one command. --history adds each step, with its attempt and token.",
 )
 @click.argument("operation_id", metavar="ID")
-@click.option("--history", is_flag=True, help="Show every step of its life.")
+@click.option("--history", is_flag=True, help="Show each state change.")
 def show(operation_id: str, history: bool) -> None:
     session = current_session()
     found = dict(session.run(lambda client: get_command(client, operation_id)))
@@ -202,7 +202,7 @@ async def _watch(session: Session, operation_id: str) -> None:
 
 def _show_step(render: Renderer, row: Mapping[str, Any], columns: list[Column], *, first: bool) -> None:
     if render.format in ("json", "jsonl"):
-        # A stream of documents: one a line, whichever of the two was asked for.
+        # A stream has one document per line in both JSON formats.
         render.stream("CommandStep", row)
         return
     render.stream_row([column.title for column in columns] if first else None, [c.read(row) for c in columns])

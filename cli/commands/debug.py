@@ -1,8 +1,6 @@
-"""``fencepost debug storage-workload`` and ``storage-recover``: what a crash leaves of a node's files.
+"""``fencepost debug storage-workload|storage-recover``: crash tests of the storage layer.
 
-Two halves of one proof, for whoever can make the states that a crash may leave: a tool that records
-system calls, a device that loses writes, a plug that is pulled. As ``jepsen check``, they know the
-proof only while they run.
+An external tool interrupts the first command; the second checks what is left. Both import the test harness lazily.
 """
 
 from __future__ import annotations
@@ -27,28 +25,27 @@ _COLUMNS = (Column.of("verdict"), Column.of("acknowledged"), Column.of("second c
         "fencepost debug storage-workload life --seed 7",
         "fencepost debug storage-workload long-life --seed 7 --steps 60 --thread",
     ),
-    short_help="Do everything that storage does, and acknowledge each thing.",
-    help="Do everything that storage does in DIR, which must be empty or missing, in an order that the seed decides: "
-    "write, vote, delete, roll, take and receive snapshots, give up entries, execute commands at a SQLite resource and "
-    "mark their outcomes. One line on stdout for each thing that has become durable, at once; the first line names "
-    "the plan. Cut it off anywhere, and let `storage-recover` judge what is left.",
+    short_help="Run a seeded storage workload.",
+    help="Run a seeded workload in DIR, which must be empty or missing: appends, votes, truncations, segment rolls, "
+    "snapshots, compaction and SQLite effects. Prints the plan, then one line as each step becomes durable. "
+    "Interrupt it anywhere and check the result with `storage-recover`.",
 )
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
-@click.option("--seed", type=click.IntRange(0), required=True, metavar="N", help="Decides what is done.")
+@click.option("--seed", type=click.IntRange(0), required=True, metavar="N", help="The random seed.")
 @click.option(
-    "--steps", type=click.IntRange(1), default=STEPS, show_default=True, metavar="M", help="How much is done."
+    "--steps", type=click.IntRange(1), default=STEPS, show_default=True, metavar="M", help="The number of steps."
 )
 @click.option(
     "--thread",
     is_flag=True,
-    help="The log is written by its own thread, as in a node; otherwise everything is done in one and the same order.",
+    help="Write the log on its own thread, as a node does. The order is then not deterministic.",
 )
 def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> None:
     from ...jepsen.crashes.real import live_on
 
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageProblem(f"{directory} is not an empty directory; nothing was done", next_step="name a missing one")
-    # echo flushes: whoever reads a line may pull the plug.
+    # click.echo flushes, which matters because the reader may crash this process after any line.
     live_on(directory, seed, steps, click.echo, threaded=thread)
 
 
@@ -59,12 +56,11 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
         "fencepost debug storage-recover cut-off --acks cut-off.acks",
         "fencepost debug storage-recover cut-off --acks cut-off.acks -o json",
     ),
-    short_help="Judge what a crash left of a workload.",
-    help="Recover what is left in DIR of a `storage-workload` that was cut off, as a node would, and judge it: "
-    "everything acknowledged is there, unchanged, and nothing that was never done; of what was under way, all or "
-    "nothing. The same for every state that a second crash leaves, at any step of that recovery and of the first write "
-    "after it, which is tried in memory; and for two more openings of a copy of DIR, which stays as it is.\n\n"
-    "Exit code 8 if anything is wrong, and what it is on stderr; 2 if the file holds no acknowledgements.",
+    short_help="Check the data of an interrupted workload.",
+    help="Recover a copy of an interrupted `storage-workload` as a node would, and check it: acknowledged steps are "
+    "intact, unfinished ones are atomic, and nothing else is present. Also simulates a second crash at each "
+    "step of the recovery and of the next write, and reopens the copy twice. Exit code 8 for a violation, "
+    "described on stderr; 2 if --acks holds no acknowledgements.",
 )
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.option(
@@ -72,7 +68,7 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     required=True,
     metavar="FILE",
-    help="The lines that the workload had printed when it was cut off. An unfinished last one does not count.",
+    help="The workload's output. An incomplete last line is ignored.",
 )
 @click.pass_context
 def storage_recover(ctx: click.Context, directory: Path, acks: Path) -> None:

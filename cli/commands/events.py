@@ -1,4 +1,4 @@
-"""``fencepost cluster events``: who led when, what each change of leader cost, and what nodes say happened to them."""
+"""``fencepost cluster events``: elections, activations and each node's recent events."""
 
 from __future__ import annotations
 
@@ -21,21 +21,20 @@ Row = dict[str, Any]
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost cluster events", "fencepost cluster events --last 20 -o json"),
-    short_help="What happened: elections, activations, refusals.",
-    help="What happened, the oldest first: each change of leader with the seconds that its stages took and each "
-    "activation, which are in the log; and what every endpoint remembers since it was started: campaigns, hand-overs, "
-    "changes of members, and refusals of its token. Times of the former are cluster time, of the latter the node's own "
-    "clock. With --follow it goes on until interrupted; an election is shown again when its first effect was made.",
+    short_help="Show elections, activations and refusals.",
+    help="Show events, oldest first. Elections (with the duration of each stage) and activations come from the log "
+    "and use cluster time. Campaigns, transfers, membership changes and refused tokens are kept by each node "
+    "until it restarts, and use its clock. With --follow, an election is shown again after its first effect.",
 )
-@click.option("-f", "--follow", is_flag=True, help="Go on, and show what happens.")
-@click.option("--last", type=click.IntRange(0), default=100, show_default=True, help="Only the newest so many.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events.")
+@click.option("--last", type=click.IntRange(0), default=100, show_default=True, help="How many events to show.")
 @click.option(
     "--interval",
     type=SettingType(DURATION),
     default="500ms",
     show_default=True,
     metavar="DURATION",
-    help="Pause between questions of --follow.",
+    help="The polling interval of --follow.",
 )
 def events(follow: bool, last: int, interval: int) -> None:
     run_async(lambda: _events(current_session(), follow, last, interval / 1e9))
@@ -65,10 +64,10 @@ async def _events(session: Session, follow: bool, last: int, interval_s: float) 
 
 
 def merged(answers: Mapping[str, Any]) -> dict[tuple[Any, ...], Row]:
-    """The rows of all answers in the order of their times, by a key that tells a row that was shown from a new one.
+    """The events of all nodes in time order, keyed so that --follow can recognise new ones.
 
-    What is in the log all nodes say alike, and it counts once; of an election that was put on record again, with the
-    stages that came later, only the newest."""
+    Events from the log appear once. Of an election that was recorded again with more stages, the newest record wins.
+    """
     bodies = [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
     elections: dict[tuple[str, str], Mapping[str, Any]] = {}
     for election in _each(bodies, "elections"):
@@ -79,8 +78,10 @@ def merged(answers: Mapping[str, Any]) -> dict[tuple[Any, ...], Row]:
         ("elected", *token, len(election["stages"])): _elected(election) for token, election in elections.items()
     }
     rows |= {("activated", each["index"]): _activated(each) for each in _each(bodies, "activations")}
-    # A node that was started again counts from one again: the time tells its events from those before.
-    rows |= {(each["node"], each["time_ns"], each["number"]): _told(dict(each)) for each in _each(bodies, "happened")}
+    # Event numbers restart with the node, so the time is part of the key.
+    rows |= {
+        (each["node"], each["time_ns"], each["number"]): _local_event(dict(each)) for each in _each(bodies, "happened")
+    }
     return dict(sorted(rows.items(), key=lambda item: (item[1]["time_ns"], item[1]["index"] or 0)))
 
 
@@ -122,8 +123,8 @@ def _activated(activation: Mapping[str, Any]) -> Row:
     )
 
 
-def _told(happened: Row) -> Row:
-    """What a node says of itself."""
+def _local_event(happened: Row) -> Row:
+    """The row for a node's local event."""
     happened.pop("number")
     event = happened["event"]
     if event == "members":

@@ -1,4 +1,4 @@
-"""``fencepost cluster transfer-leader|step-down``: leadership given away on purpose."""
+"""``fencepost cluster transfer-leader|step-down``: planned changes of leader."""
 
 from __future__ import annotations
 
@@ -25,10 +25,9 @@ _COLUMNS = (
     "transfer-leader",
     cls=FencepostCommand,
     examples=("fencepost cluster transfer-leader", "fencepost cluster transfer-leader n2"),
-    short_help="Hand leadership over.",
-    help="Hand leadership over to NODE, or to the voter that has the most of the log. Effects under way are let "
-    "finish first, for 3 s at the most; then the target catches up and takes over at once. If it does not, the "
-    "leader goes on as before.",
+    short_help="Transfer leadership.",
+    help="Transfer leadership to NODE, or to the most up-to-date voter. Running effects get up to 3 s to finish; "
+    "then the target catches up and takes over. If it does not, the current leader continues.",
 )
 @click.argument("node", required=False, default="")
 def transfer_leader(node: str) -> None:
@@ -39,9 +38,9 @@ def transfer_leader(node: str) -> None:
     "step-down",
     cls=FencepostCommand,
     examples=("fencepost cluster step-down", "fencepost cluster step-down --timeout 10s -o json"),
-    short_help="Have the leader stop leading.",
-    help="Have the leader stop leading at once, with nobody to follow it: the others elect one after an election "
-    "timeout. Use `transfer-leader` unless that does not work.",
+    short_help="Make the leader step down.",
+    help="Make the leader step down immediately, without a successor. A new one is elected after an election "
+    "timeout. Prefer `transfer-leader`.",
 )
 def step_down() -> None:
     _hand_over("cluster.step_down")
@@ -65,4 +64,4 @@ def _hand_over(method: str, **parameters: str) -> None:
     }
     session.render.show("LeadershipChange", body, _COLUMNS)
     if body["drained"] is False:
-        session.render.warning("effects were still under way; whether they took effect is for the fence to say")
+        session.render.warning("effects were still under way; the new leader reconciles them")

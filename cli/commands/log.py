@@ -1,4 +1,4 @@
-"""``fencepost log verify|tail|get``: what is in the log, on disk or at a node. Changes nothing anywhere."""
+"""``fencepost log verify|tail|get``: read-only views of the log, on disk or on a node."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ _data_dir = click.option(
     cls=FencepostCommand,
     examples=("fencepost log verify n1", "fencepost log verify n1 -o json"),
     short_help="Check a data directory.",
-    help="Read all of a data directory, check every checksum and that everything fits together, and say what is in it. "
-    "Damage is named by file, offset and log index, and ends with exit code 8. Nothing is changed and no lock is "
-    "taken, so the node may run; a half-written last record is no damage, the next start cuts it.",
+    help="Verify every checksum and the consistency of a data directory, and summarise it. Damage is reported with "
+    "file, offset and log index, and exit code 8. Changes nothing and takes no lock, so the node may be "
+    "running. A torn last record is not damage: the next start truncates it.",
 )
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 def verify(directory: Path) -> None:
@@ -89,7 +89,7 @@ def verify(directory: Path) -> None:
 
 def _entries(row: Mapping[str, Any]) -> str:
     if row["last_index"] < row["first_index"]:
-        return "none" if row["first_index"] == 1 else f"none, it goes on behind {row['last_index']}"
+        return "none" if row["first_index"] == 1 else f"none, the log continues after {row['last_index']}"
     return f"{row['first_index']} to {row['last_index']}, the last of term {row['last_term']}"
 
 
@@ -100,13 +100,13 @@ def _entries(row: Mapping[str, Any]) -> str:
     cls=FencepostCommand,
     examples=("fencepost log tail -n 5", "fencepost log tail --data-dir n1 -o json"),
     short_help="Show the last entries of the log.",
-    help="Show the last entries of the log by their content: commands, dispatches, outcomes, elections, changes of "
-    "members. A node is asked for committed entries; with --data-dir all are shown that are in the files, and "
-    "those that the node did not know to be committed are marked with ?.",
+    help="Show the last log entries: commands, dispatches, outcomes, elections and membership changes. A node "
+    "returns only committed entries. With --data-dir, entries not known to be committed are included and marked "
+    "with ?.",
 )
 @_data_dir
 @click.option("-n", "number", type=click.IntRange(min=0), default=LAST, show_default=True, help="How many.")
-@click.option("-f", "--follow", is_flag=True, help="Go on with those that come.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new entries.")
 def tail(data_dir: Path | None, number: int, follow: bool) -> None:
     run_async(lambda: _tail(current_session(), data_dir, number, follow))
 
@@ -118,7 +118,7 @@ async def _tail(session: Session, data_dir: Path | None, number: int, follow: bo
     async with session.client(timeout_s=ASK_TIMEOUT_S) as client:
         body = await client.call("log.entries", {"last": number, "limit": number})
         rows = _rows(body["entries"])
-        while body["entries"] and len(rows) < number:  # A page holds so many and no more.
+        while body["entries"] and len(rows) < number:  # Pages are limited in size.
             body = await client.call("log.entries", {"after_index": rows[-1]["index"], "limit": number - len(rows)})
             rows += _rows(body["entries"])
         if not follow:
@@ -137,7 +137,7 @@ async def _tail(session: Session, data_dir: Path | None, number: int, follow: bo
 
 
 def _rows(entries: Sequence[Sequence[Any]]) -> list[dict[str, Any]]:
-    """What a node answers; all of it is committed."""
+    """Rows for entries from a node, which returns only committed ones."""
     return [{**entry_json(Entry(*entry)), "committed": True} for entry in entries]
 
 
@@ -196,8 +196,7 @@ def _stamp(path: Path) -> tuple[tuple[str, int, int], ...]:
     cls=FencepostCommand,
     examples=("fencepost log get 2", "fencepost log get 2 --data-dir n1"),
     short_help="Show one entry of the log.",
-    help="Show one entry of the log, with everything that is in it. One that was given up, because a snapshot holds "
-    "what it did, or that is not there yet, ends with exit code 7.",
+    help="Show one log entry in full. Exit code 7 if it was compacted into a snapshot or does not exist yet.",
 )
 @click.argument("index", type=click.IntRange(min=1))
 @_data_dir
@@ -239,7 +238,7 @@ def _read(path: Path, index: int) -> dict[str, Any]:
 
 def _missing(index: int, first: int, last: int, what: str) -> NotFound:
     if index < first:
-        why = f"it was given up, a snapshot holds what it did; the first one that is left is {first}"
+        why = f"it was compacted into a snapshot; the first remaining entry is {first}"
     else:
         why = f"{what} {last}"
     return NotFound(f"no entry {index}: {why}", next_step="fencepost log tail")

@@ -1,4 +1,4 @@
-"""``fencepost member list|add|promote|remove``: who is in the cluster, and changing that."""
+"""``fencepost member list|add|promote|remove``: cluster membership."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from ...transport.client import Client
 
 CHANGE_TIMEOUT_S = 60.0
-"""How long a change may take unless --timeout says otherwise: a new node has to catch up meanwhile."""
+"""The default --timeout of a change, long enough for a new node to catch up."""
 SILENT_S = 5.0
-"""A voter that has answered nothing for longer does not count as there when a removal is judged."""
+"""A member that has not answered the leader for longer counts as down."""
 
 _CHANGE_COLUMNS = (
     Column.of("node"),
@@ -49,11 +49,11 @@ _CHANGE_COLUMNS = (
     "list",
     cls=FencepostCommand,
     examples=("fencepost member list", "fencepost member list --stale -o json"),
-    short_help="Who is in the cluster, and how far each is.",
-    help="Who is in the cluster, and how far each is, as the leader knows it. BEHIND counts the entries that a "
-    "member lacks, and LAST HEARD is the age of its last answer.",
+    short_help="List the members and their progress.",
+    help="List the members and their progress, as the leader sees it. BEHIND is the lag in entries, and LAST HEARD "
+    "the age of the member's last answer.",
 )
-@click.option("--stale", is_flag=True, help="What any node knows, however old. For a cluster without a leader.")
+@click.option("--stale", is_flag=True, help="Accept any node's view, however old. Works without a leader.")
 def list_members(stale: bool) -> None:
     session = current_session()
     body = session.run(
@@ -88,7 +88,7 @@ async def members_of(client: Client) -> dict[str, Any]:
 
 def _last_heard(row: Mapping[str, Any]) -> str | None:
     if row["behind"] is None:
-        return None  # The leader itself, or nobody who leads was asked.
+        return None  # This is the leader, or the answer came from a follower.
     return "never" if row["last_contact_s"] is None else f"{row['last_contact_s']:.1f} s ago"
 
 
@@ -109,7 +109,7 @@ def _state_of(body: Mapping[str, Any]) -> list[str]:
 def _strength(configuration: Mapping[str, Any]) -> str:
     voters, quorum = len(configuration["voters"]), configuration["quorum"]
     if voters == 1:
-        return "1 voter: nothing goes on without it"
+        return "1 voter: the cluster stops if it fails"
     return f"{voters} voters, a majority is {quorum}: {voters - quorum or 'none'} may be lost"
 
 
@@ -120,13 +120,13 @@ def _strength(configuration: Mapping[str, Any]) -> str:
     cls=FencepostCommand,
     examples=("fencepost member add n4 127.0.0.1:7004", "fencepost member add n5 127.0.0.1:7005 --learner"),
     short_help="Add a node to the cluster.",
-    help="Add a node: first as a learner, which receives the log and decides nothing; then, once it has caught up, "
-    "as a voter. HOST:PORT is where the other nodes reach it. `fencepost member config` writes the file that it "
-    "is started with. A node that does not start stays a learner, and costs nobody anything.",
+    help="Add a node as a learner, which receives the log but does not vote, and promote it once it has caught up. "
+    "HOST:PORT is its peer address. `fencepost member config` writes its configuration file. A node that never "
+    "starts stays a learner and does not affect the quorum.",
 )
 @click.argument("node")
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--learner", is_flag=True, help="Leave it a learner.")
+@click.option("--learner", is_flag=True, help="Do not promote it.")
 @dry_run_option
 def add(node: str, address: str, learner: bool, dry_run: bool) -> None:
     check_new_node(node, address)
@@ -142,7 +142,7 @@ def add(node: str, address: str, learner: bool, dry_run: bool) -> None:
 
 
 def check_new_node(node: str, address: str) -> None:
-    """Raises UsageProblem for an id or an address that cannot be one."""
+    """Raises UsageProblem for an invalid id or address."""
     try:
         parse_name(node)
         parse_address(address)
@@ -160,7 +160,7 @@ def _promote_added(session: Session, node: str, deadline: float) -> dict[str, An
         return change(session, "member.promote", deadline, node=node)
     except NotCaughtUp as error:
         raise HalfDone(
-            f"{node} is a learner and no voter yet: {error.message}",
+            f"{node} is a learner and not yet a voter: {error.message}",
             tried=error.tried,
             next_step=f"is it started? Then:  fencepost member promote {node}",
         ) from error
@@ -170,8 +170,7 @@ def _promote_added(session: Session, node: str, deadline: float) -> dict[str, An
     cls=FencepostCommand,
     examples=("fencepost member promote n4", "fencepost member promote n4 --timeout 5m"),
     short_help="Make a learner a voter.",
-    help="Make a learner a voter, as soon as it has nearly all of the log and was heard of. Waits for that, "
-    "for --timeout at the most (default 60s).",
+    help="Make a learner a voter. Waits up to --timeout (default 60s) for it to catch up.",
 )
 @click.argument("node")
 @dry_run_option
@@ -187,9 +186,9 @@ def promote(node: str, dry_run: bool) -> None:
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost member remove n2 --dry-run", "fencepost member remove n2 --yes"),
-    short_help="Take a node out of the cluster, for good.",
-    help="Take a node out of the cluster, for good: its id is never used again. Asks first, and says what is lost "
-    "by it. A node that leads hands leadership over before it goes. Stop its process afterwards.",
+    short_help="Remove a node permanently.",
+    help="Remove a node permanently: its id cannot be reused. Shows the consequences and asks first. A leader "
+    "transfers leadership before it is removed. Stop the node's process afterwards.",
 )
 @click.argument("node")
 @dry_run_option
@@ -212,11 +211,11 @@ def remove(node: str, dry_run: bool, yes: bool) -> None:
         moved = change(session, "cluster.transfer_leader", deadline)
         session.render.notice(f"{moved['leader']} leads now, in term {moved['term']}")
     done = change(session, "member.remove", deadline, node=node)
-    show_change(session, "remove", node, "none", done, footer=[f"stop the process of {node}: it takes part no more"])
+    show_change(session, "remove", node, "none", done, footer=[f"stop the process of {node}: it is no longer a member"])
 
 
 def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any], node: str) -> list[str]:
-    """What an operator should know before ``node`` goes, a sentence each. ``after`` is the configuration then."""
+    """Warnings about removing ``node``. ``after`` is the resulting configuration."""
     row = next(row for row in members if row["node"] == node)
     found = [f"{node} is removed for good: no node is ever called {node} again"]
     if row["leader"]:
@@ -231,7 +230,7 @@ def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any],
             f"needed, and {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
         )
     elif voters - len(silent) == quorum:
-        found.append(f"no failure can be survived then: {quorum} of {voters} voters are needed and no more are there")
+        found.append(f"no failure can be survived then: {quorum} of {voters} voters are needed and no more are up")
     return found
 
 
@@ -245,8 +244,8 @@ def is_responsive(row: Mapping[str, Any], within_s: float = SILENT_S) -> bool:
 
 
 def change(session: Session, method: str, deadline: float, **parameters: Any) -> dict[str, Any]:
-    """Ask the leader for a change. It is given a little less time than is left, so that its own word on why
-    it did not come to it arrives. Raises what it answers, NoLeader, NoEndpoint or OutcomeUnknown."""
+    """Ask the leader for a change. Its time limit is slightly shorter than ours, so that its reason for a timeout
+    reaches us. Raises its error, NoLeader, NoEndpoint or OutcomeUnknown."""
     left_s = max(deadline - time.monotonic(), 0.1)
     asked = {**parameters, "timeout_s": left_s * 0.9}
     try:

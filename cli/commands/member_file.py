@@ -1,4 +1,4 @@
-"""``fencepost member config``: the file that a new node of a running cluster is started with."""
+"""``fencepost member config``: the configuration file for a new node of a running cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .cluster import CLIENT_PORT_OFFSET, client_address, node_tables, write_new
 from .member import check_new_node, members_of
 
 OWN_TABLES = frozenset({"cluster", "node", "peers"})
-"""What differs from node to node; the rest is taken over as it stands, comments included."""
+"""The tables that differ between nodes. The rest is copied verbatim, with comments."""
 
 _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 
@@ -35,15 +35,13 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
         "fencepost member config n5 127.0.0.1:7005 --like n1.toml --client 127.0.0.1:8105 --out n5.toml",
     ),
     short_help="Write the configuration file of a new node.",
-    help="Write the file that a new node of this cluster is started with. Resources, timeouts and limits are those "
-    "of FILE, another node's file; cluster and peers are asked from the cluster. The node waits until it is added: "
-    "`fencepost member add`. Nothing is overwritten.",
+    help="Write the configuration file for a new node. Resources, timeouts and limits are copied from --like; the "
+    "peers come from the running cluster. Once started, the node waits for `fencepost member add`. Nothing is "
+    "overwritten.",
 )
 @click.argument("node")
 @click.argument("address", metavar="HOST:PORT")
-@click.option(
-    "--like", required=True, metavar="FILE", type=click.Path(path_type=Path), help="The file of a node that is there."
-)
+@click.option("--like", required=True, metavar="FILE", type=click.Path(path_type=Path), help="An existing node's file.")
 @click.option("--out", required=True, metavar="FILE", type=click.Path(path_type=Path), help="The file to write.")
 @click.option(
     "--client", metavar="HOST:PORT", help=f"Where clients reach it. Default: the port {CLIENT_PORT_OFFSET} above."
@@ -87,8 +85,7 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
 
 
 def shared_tables(path: Path) -> str:
-    """The text of a node's file without what is that node's own. Raises ConfigurationError if it cannot be told
-    apart: the file is read as TOML before and after, and the rest must be the same."""
+    """A node's file without :data:`OWN_TABLES`. Raises ConfigurationError if cutting them out changes the rest."""
     text = read_file_text(path)
     kept: list[str] = []
     own = True  # Keys before the first table could only be dotted ones of these.
@@ -122,7 +119,7 @@ def _reads_as(text: str, wanted: Mapping[str, Any]) -> bool:
 
 
 def _moved(example: NodeConfiguration, out: Path) -> list[str]:
-    """Relative paths count from the file they stand in: say where that makes a difference."""
+    """Warnings about relative paths that resolve differently from the new file."""
     found = []
     for name, resource in load(out, environment={}).resources.items():
         before = example.resources[name]

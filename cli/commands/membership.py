@@ -1,4 +1,4 @@
-"""What the nodes' own answers to ``status`` say of the members of their cluster."""
+"""Cluster membership, derived from the nodes' ``status`` answers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def members_by(newest: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def part_of(body: Mapping[str, Any], members: Mapping[str, Any]) -> str:
-    """What a node is instead of its role, where that says more; else the empty string."""
+    """The label shown instead of the role of a node that is not a voter; otherwise empty."""
     node = body["node_id"]
     if not any(body.get(part) for part in _PARTS):
         return "waiting"
@@ -33,7 +33,7 @@ def part_of(body: Mapping[str, Any], members: Mapping[str, Any]) -> str:
 
 
 def sent_snapshots(body: Mapping[str, Any]) -> list[str]:
-    """Who is being sent a snapshot by this node, and how much of it has arrived."""
+    """The progress of each snapshot that this node is sending."""
     found = []
     for peer, link in (body.get("peers") or {}).items():
         snapshot = link.get("snapshot")
@@ -44,18 +44,18 @@ def sent_snapshots(body: Mapping[str, Any]) -> list[str]:
 
 
 def member_lines(members: Mapping[str, Any]) -> list[str]:
-    """What is unusual about the members, a line each."""
+    """Lines about learners and a membership change in progress."""
     lines = []
     if members["joint"]:
         came, gone = " ".join(members["voters"]), " ".join(members["outgoing"])
         lines.append(f"a change of members is under way: from {gone} to {came}")
     if members["learners"]:
-        lines.append(f"learners, which decide nothing: {' '.join(members['learners'])}")
+        lines.append(f"learners, which do not vote: {' '.join(members['learners'])}")
     return lines
 
 
 def unlisted(bodies: Sequence[Mapping[str, Any]], members: Mapping[str, Any], endpoints: Sequence[str]) -> list[str]:
-    """Members that were not asked because no endpoint is theirs."""
+    """Warnings about members that did not answer and are not among the endpoints."""
     addresses: dict[str, str] = {}
     for body in bodies:
         for peer, link in (body.get("peers") or {}).items():
@@ -63,7 +63,7 @@ def unlisted(bodies: Sequence[Mapping[str, Any]], members: Mapping[str, Any], en
     answered = {body["node_id"] for body in bodies}
     asked = dict.fromkeys(node for part in _PARTS for node in members[part] if node not in answered)
     return [
-        f"{node} is a member, and its address {address} is none of the endpoints: add it to them"
+        f"{node} is a member, and its address {address} is not among the endpoints; it did not answer"
         for node in asked
         if (address := addresses.get(node, "")) and address not in endpoints
     ]

@@ -1,4 +1,4 @@
-"""``fencepost cluster recover --unsafe``: one node goes on alone when a majority is gone for good."""
+"""``fencepost cluster recover --unsafe``: continue from one node after losing the majority permanently."""
 
 from __future__ import annotations
 
@@ -26,30 +26,27 @@ from .cluster import parse_nodes
         "fencepost cluster recover --unsafe --data-dir n1 --dry-run",
         "fencepost cluster recover --unsafe --data-dir n1 --yes",
     ),
-    short_help="Go on with one node when a majority is lost for good.",
-    help="Let one node go on alone, when so many data directories are gone for good that there is no majority any "
-    "more. Its log becomes the truth, and may lack commands that were acknowledged; waiting for a lost node loses "
-    "nothing. The node has to be stopped. The cluster begins a new incarnation: whatever is left of the old one is "
-    "refused by this node and at the resources, and comes back with empty directories. Choose the node with the "
-    "highest last term and, among those, the longest log: --dry-run shows both. Asks for the cluster's id first. "
-    "If it is cut short, run it again.",
+    short_help="Recover from one node after losing the majority.",
+    help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost. "
+    "Its log may lack acknowledged commands, so wait instead if a lost node can come back. The cluster starts a "
+    "new incarnation: old nodes are refused and must rejoin with empty directories. Choose the node with the "
+    "highest last term, then the longest log; --dry-run shows both. Asks for the cluster's id first. If "
+    "interrupted, run it again.",
 )
-@click.option("--unsafe", is_flag=True, help="Has to be given: acknowledged commands may be lost.")
+@click.option("--unsafe", is_flag=True, help="Required: acknowledged commands may be lost.")
 @click.option(
-    "--data-dir", required=True, metavar="DIR", type=click.Path(path_type=Path), help="Of the node that goes on."
+    "--data-dir", required=True, metavar="DIR", type=click.Path(path_type=Path), help="The surviving node's data."
 )
 @click.option(
     "--nodes",
     metavar="ID=HOST:PORT,…",
-    help="Nodes that get the log from this one, as learners, once they start with empty directories; and the address "
-    "of this one. Default: this node alone.",
+    help="This node's address, and nodes to add as learners with empty directories. Default: this node alone.",
 )
 @click.option(
     "--incarnation",
     type=click.IntRange(min=2),
     metavar="N",
-    help="Higher than any that the cluster has had. Needed where another node was recovered, or a backup restored, "
-    "and given up again.",
+    help="Must exceed every earlier incarnation. Needed after an abandoned recovery or restore.",
 )
 @dry_run_option
 @yes_option
@@ -86,7 +83,7 @@ def _configuration(prospect: Prospect, members: Mapping[str, str]) -> Configurat
 
 
 def consequences(prospect: Prospect) -> list[str]:
-    """What an operator should know before it is done, a sentence each."""
+    """The warnings shown before a recovery."""
     node, before = prospect.identity.node_id, prospect.configuration
     if prospect.resumed:
         return [f"a recovery of {node} was cut short; this one completes it"]
@@ -95,8 +92,8 @@ def consequences(prospect: Prospect) -> list[str]:
     if before.voters == (node,) and not before.outgoing:
         found.append(f"{node} is the only voter and needs nobody else: starting it is enough")
     elif not before.is_voter(node):
-        found.append(f"{node} was no voter: prefer a node that was one, if any is left")
-    lost = f"everything behind index {prospect.last_index} is lost, acknowledged commands among it"
+        found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
+    lost = f"everything after index {prospect.last_index} is lost, including acknowledged commands"
     found.append(f"what only {', '.join(others)} had, {lost}" if others else lost)
     if prospect.last_index > prospect.commit_index:
         first, last = prospect.commit_index + 1, prospect.last_index

@@ -28,8 +28,8 @@ _COLUMNS = (
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost resource fences", "fencepost resource fences -o json"),
-    short_help="The fence of every resource.",
-    help="The fence of every resource, as the leader reads it there: token (incarnation.term), holder, activation.",
+    short_help="Show the fence of every resource.",
+    help="Read the fence stored in each resource: token (incarnation.term), holder and activation state.",
 )
 def fences() -> None:
     session = current_session()
@@ -56,9 +56,9 @@ _LIST_COLUMNS = (
     "list",
     cls=FencepostCommand,
     examples=("fencepost resource list", "fencepost resource list -o json"),
-    short_help="Every resource, and how it is.",
-    help="Every resource as the leader has it: what it guarantees, whether it is active, and how many of its commands "
-    "wait, are under way, dead or in doubt.",
+    short_help="List resources and their state.",
+    help="List the leader's resources with their guarantee, activation state, and the number of commands that are "
+    "pending, running, dead or in doubt.",
 )
 def list_resources() -> None:
     session = current_session()
@@ -72,9 +72,9 @@ def list_resources() -> None:
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost resource claim ledger", "fencepost resource claim ledger -o json"),
-    short_help="Have the leader claim a fence again.",
-    help="Have the leader claim the fence of a resource again. Needed after the resource was restored from a backup of "
-    "its own, in which its fence stands lower. Nothing is executed there until the claim has succeeded.",
+    short_help="Claim a resource's fence again.",
+    help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
+    "has an older token. Nothing is executed there until the claim succeeds.",
 )
 @click.argument("name")
 def claim(name: str) -> None:

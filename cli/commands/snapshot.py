@@ -1,4 +1,4 @@
-"""``fencepost snapshot save|inspect|restore``: the state of a cluster in a file, and a cluster from it."""
+"""``fencepost snapshot save|inspect|restore``: backups."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from ...transport.client import Client
 
 SAVE_TIMEOUT_S = 30.0
-"""How long one question may take; a large snapshot is many of them."""
+"""The limit for each call; a large snapshot takes many."""
 TRIES = 3
-"""A part that did not arrive is asked for again, and so is a node that is busy."""
+"""Attempts for a part that did not arrive, or at a busy node."""
 PAUSE_S = 1.0
 _APPLICATION = "the application's own: {size_bytes:,} bytes"
 
@@ -54,11 +54,10 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
         "fencepost snapshot save tuesday.snapshot --data-dir n1",
     ),
     short_help="Save the state of the cluster in a file.",
-    help="Save the state of the cluster after one index in a file: consistent, while the cluster goes on. The leader "
-    "gives it, after a majority has confirmed that it still leads, so everything that was answered before is in it; "
-    "--from asks another node, which has it confirmed by the leader. With --data-dir it is read from the directory of "
-    "a node, without asking anybody, and holds what that node knew to be committed. FILE gets its name when all of it "
-    "is on disk. The databases of resources are not in it: back them up as well, afterwards.",
+    help="Save a consistent snapshot of a running cluster. It includes every command acknowledged before the call, "
+    "also with --from. With --data-dir it is read from disk and holds what that node knew to be committed; "
+    "commands of an application's own state machine need a running node. FILE appears only once it is complete. "
+    "Resource databases are not included: back them up afterwards.",
 )
 @click.argument("file", metavar="FILE", type=click.Path(path_type=Path))
 @click.option("--from", "source", metavar="HOST:PORT", help="The client address of the node to ask.")
@@ -71,7 +70,7 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 def save(file: Path, source: str | None, data_dir: Path | None, force: bool) -> None:
     if source and data_dir:
-        raise UsageProblem("--from and --data-dir are two ways; nothing was written")
+        raise UsageProblem("--from and --data-dir cannot be combined; nothing was written")
     file = file.absolute()
     refuse_existing(RealDisk(), file, overwrite=force)
     if data_dir is None:
@@ -95,7 +94,7 @@ def _save_offline(session: Session, file: Path, data_dir: Path, force: bool) -> 
         raise
     if state.last_index > made.label.snapshot.last_index:
         session.render.warning(
-            f"the log of {data_dir} goes on to index {state.last_index}; what is behind index "
+            f"the log of {data_dir} goes on to index {state.last_index}; everything after index "
             f"{made.label.snapshot.last_index} was not known to be committed there, and is not in the file"
         )
     _show_saved(session, made)
@@ -117,7 +116,7 @@ async def _save_online(session: Session, file: Path, source: str | None, force: 
         )
         draft = BackupDraft(RealDisk(), file, label, overwrite=force)
         try:
-            await _draw(client, endpoint, begun["session"], draft)
+            await _download(client, endpoint, begun["session"], draft)
             made = draft.publish()
         except BaseException:
             draft.discard()
@@ -126,7 +125,7 @@ async def _save_online(session: Session, file: Path, source: str | None, force: 
 
 
 async def _leader(client: Client) -> str:
-    """Where clients reach the leader: an endpoint that leads, or the address that it is known by."""
+    """The leader's client address."""
     await client.call("status", {}, leader=True)
     answers = await statuses(client, STATUS_TIMEOUT_S)
     leading = {
@@ -146,7 +145,7 @@ async def _begin(client: Client, endpoint: str) -> dict[str, Any]:
     return dict(await client.call("snapshot.begin", {}, endpoint=endpoint))
 
 
-async def _draw(client: Client, endpoint: str, session: str, draft: BackupDraft) -> None:
+async def _download(client: Client, endpoint: str, session: str, draft: BackupDraft) -> None:
     sequence = 0
     while True:
         part = await _part(client, endpoint, {"session": session, "sequence": sequence})
@@ -211,8 +210,8 @@ def _columns(session: Session) -> list[Column]:
     cls=FencepostCommand,
     examples=("fencepost snapshot inspect backup.snapshot", "fencepost snapshot inspect backup.snapshot -o json"),
     short_help="Check a saved snapshot, and show what is in it.",
-    help="Read all of a saved snapshot, check it, and show what is in it: whose it is and of when, the members, and "
-    "how many commands of each resource are in which state. A damaged file ends with exit code 8.",
+    help="Verify a saved snapshot, and show its cluster, time, members and command counts. The state of an "
+    "application's own state machine is checksummed but not interpreted. Exit code 8 if the file is damaged.",
 )
 @click.argument("file", metavar="FILE", type=click.Path(path_type=Path))
 def inspect(file: Path) -> None:
@@ -246,9 +245,9 @@ def _counts(resource: str) -> Any:
         "fencepost snapshot restore backup.snapshot new-n1 --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002",
     ),
     short_help="Make a new data directory from a saved snapshot.",
-    help="Make the data directory of one node from a saved snapshot. Do it for every node of the restored cluster, "
-    "from the same file and with the same --nodes. The cluster begins a new incarnation, one above that of the file: "
-    "whatever is left of the old one is refused by the nodes and at the resources. DIR has to be empty or missing.",
+    help="Create one node's data directory from a saved snapshot. Repeat for every node, with the same file and the "
+    "same --nodes. The cluster starts a new incarnation, so its nodes and resources refuse any surviving old "
+    "node. DIR must be empty or missing.",
 )
 @click.argument("file", metavar="FILE", type=click.Path(path_type=Path))
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
@@ -260,7 +259,7 @@ def _counts(resource: str) -> Any:
     "--incarnation",
     type=click.IntRange(min=2),
     metavar="N",
-    help="Higher than any that the cluster has had. Needed where the same file, or one as old, was restored before.",
+    help="Must exceed every earlier incarnation. Needed if this file, or one as old, was restored before.",
 )
 def restore(file: Path, directory: Path, node: str, nodes: str | None, incarnation: int | None) -> None:
     session = current_session()
@@ -305,5 +304,5 @@ def restore(file: Path, directory: Path, node: str, nodes: str | None, incarnati
     footer = []
     if others:
         footer += ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
-    footer += [f"Let data_dir in the file of {node} be {directory}, then start it:", f"  {commands[-1]}"]
+    footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
     session.render.show("SnapshotRestore", body, columns, footer=footer)

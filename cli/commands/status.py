@@ -1,4 +1,4 @@
-"""``fencepost status``: what every node says, and how far it is confirmed."""
+"""``fencepost status``: the state of every node, and whether the leader is confirmed."""
 
 from __future__ import annotations
 
@@ -40,9 +40,8 @@ _COLUMNS = (
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost status", "fencepost status -o json"),
-    help="Ask every endpoint and show the cluster. A leader is confirmed when it answers itself and a majority of the "
-    "voters name it, or it heard a quorum within its lease; anything less is labelled. Exit code 3 when nothing "
-    "answers, 4 when there is no leader.",
+    help="Show the nodes, the leader, blocked lanes and warnings. A leader is confirmed if it answers and either a "
+    "majority of voters name it or it holds its lease. Exit code 3 if no node answers, 4 if there is no leader.",
 )
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
 @click.option(
@@ -150,20 +149,20 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
 
 
 def _differences(digest: Mapping[str, Any] | None) -> list[str]:
-    """Whether this node has found another state on some other node since it was started."""
+    """A note if this node's state has differed from another node's since it started."""
     if not digest or not digest["differences"]:
         return []
     return [f"its state differs from another node's ({digest['differences']} times): fencepost explain STATE_DIVERGED"]
 
 
 def _failure(endpoint: str, error: FencepostError) -> str:
-    """What came of asking, without the address that stands beside it."""
+    """The error's message without the endpoint's address."""
     said = error.message.removeprefix(f"{endpoint} ").removeprefix("could not be reached: ")
     return said.replace("no endpoint answered status", "no answer")
 
 
 def _leader(bodies: Sequence[Mapping[str, Any]], answers: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Who leads in the highest term that anyone knows a leader of."""
+    """The leader of the highest term for which any node names one."""
     claims = [body for body in bodies if body.get("leader")]
     if not claims:
         return None
@@ -174,7 +173,7 @@ def _leader(bodies: Sequence[Mapping[str, Any]], answers: Mapping[str, Any]) -> 
     # A node that answered with a higher term has moved on: the claim is about the past.
     highest = max(body["term"] for body in bodies)
     own = [body for body in bodies if (body["node_id"], body["role"], body["term"]) == (node, "leader", term)]
-    # A majority that names it now, or its own word that a quorum followed it within the lease.
+    # Either a majority names it now, or it reports that it holds its lease.
     named = all(len(agree & set(part)) > len(part) // 2 for part in (voters, outgoing) if part)
     held = named or any(body.get("confirmed") for body in own)
     address = newest.get("leader_client_address") or None
@@ -196,7 +195,7 @@ def _leader_line(body: Mapping[str, Any]) -> str:
     named = f"{leader['agree']} of {leader['voters']} voters"
     if leader["confirmed"]:
         return f"leader {leader['node']} in term {leader['term']}, confirmed; named by {named}"
-    why = "and it does not answer itself" if leader["gone"] else "which is no majority"
+    why = "and it does not answer itself" if leader["gone"] else "which is not a majority"
     return f"leader {leader['node']} in term {leader['term']}, UNCONFIRMED: named by {named}, {why}"
 
 
@@ -214,7 +213,7 @@ def _election_line(body: Mapping[str, Any]) -> list[str]:
 
 
 def _outbox(bodies: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
-    """What is remembered, as whoever has applied most has it."""
+    """Retention counts from the node that has applied the most."""
     known = [body for body in bodies if body.get("outbox")]
     return dict(max(known, key=lambda body: int(body["applied_index"]))["outbox"]) if known else None
 

@@ -1,4 +1,4 @@
-"""``fencepost wait``: until the cluster is as it should be; for scripts and tests."""
+"""``fencepost wait``: polls until a condition holds."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
 
 
 class Never(Exception):
-    """What was waited for cannot hold any more; the text says what was found."""
+    """The condition can no longer become true; the message says why."""
 
 
 @click.command(
@@ -82,7 +82,7 @@ def parse_condition(text: str) -> Probe:
 
 
 async def _wait(session: Session, condition: str, probe: Probe) -> None:
-    found = "nothing was asked yet"
+    found = "no answer yet"
     error: FencepostError | None = None
     limit_s = session.settings.timeout_s(30.0)
     try:
@@ -173,6 +173,6 @@ async def _command(client: Client, identity: str, state: str) -> tuple[bool, str
     now = str((await get_command(client, identity))["state"])
     found = f"command {identity} is {now}"
     if now in TERMINAL and state not in ("done", now):
-        # It has ended, and otherwise than was asked for: waiting longer changes nothing.
+        # It ended in another state, so waiting longer is pointless.
         raise Never(found)
     return (now in TERMINAL if state == "done" else now == state), found

@@ -1,9 +1,7 @@
-"""``snapshot.begin``, ``snapshot.next``, ``snapshot.end``: the state of one applied index, for whoever saves it.
+"""``snapshot.begin|next|end``: streams the state at one applied index to a client.
 
-The state is captured in one moment, after a quorum has confirmed that nothing newer was committed before the
-call came; so what a client has been answered is in it. It is encoded part by part as it is asked for, on a
-thread of its own, while the node goes on (S19). Nothing of it goes to this node's disk, and the log is not
-shortened by it.
+The capture is a linearizable read, so it holds every acknowledged command. Parts are encoded on demand on a worker
+thread while the node keeps running. Nothing is written to this node's disk, and the log is not compacted.
 """
 
 from __future__ import annotations
@@ -26,29 +24,28 @@ from .runner import BlockingRunner
 _LOG = get_logger("fencepost.node")
 
 SESSIONS_MAX = 2
-"""Captures that may be open at once: what changes in the state meanwhile is kept twice, for each of them."""
+"""Concurrent captures. Each keeps a copy of whatever changes while it is open."""
 IDLE_S = 60.0
-"""A capture that nobody has drawn from for so long is given up."""
+"""A capture expires after this long without a request."""
 PART_BYTES = 1 << 20
-"""A part is as long as this, and less than twice as long: a machine may give all of its state in one chunk, and no
-frame holds that."""
+"""The target size of a part; it stays below twice this. A state machine's own chunks may not fit in a frame."""
 
 
 class _Session:
-    """One capture that is being drawn."""
+    """One capture being downloaded."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.chunks = chunks
         self.drawing = False
         self.drawn = 0
-        """How many parts were drawn."""
+        """The number of parts encoded."""
         self.part: dict[str, Any] | None = None
-        """The last of them: whoever did not get the answer asks for it again."""
+        """The latest part, kept in case the client asks for it again."""
         self.expiry: asyncio.TimerHandle | None = None
 
 
 class BackupCalls:
-    """What ``fencepost snapshot save`` asks of a node."""
+    """The node's side of ``fencepost snapshot save``."""
 
     def __init__(
         self,
@@ -60,8 +57,8 @@ class BackupCalls:
         session_prefix: str,
         leader_address: Callable[[str], str],
     ) -> None:
-        """``identity`` goes into the answer as it stands. ``session_prefix`` is of this process alone: what another
-        one has begun is not gone on with here. ``leader_address`` as for every call."""
+        """``identity`` is copied into the answer. ``session_prefix`` is unique to this process, so that a session
+        cannot continue across a restart."""
         self._loop = loop
         self._timers = timers
         self._runner = runner
@@ -77,10 +74,10 @@ class BackupCalls:
     # -- the calls --------------------------------------------------------------------------------
 
     def begin(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """Capture the state: a session, and the label of what it will give."""
+        """Capture the state, and answer with a session and the snapshot's label."""
 
         def captured(body: dict[str, Any] | None, error: BaseException | None) -> None:
-            reply(body, _told(error))
+            reply(body, _client_error(error))
 
         self._reads.read(self._capture, captured, Consistency.LINEARIZABLE)
 
@@ -89,7 +86,7 @@ class BackupCalls:
         name, session = self._find(parameters)
         sequence = parameters.get("sequence")
         if session.part is not None and session.part["sequence"] == sequence:
-            self._stay(name, session)
+            self._renew(name, session)
             reply(session.part, None)
             return
         if sequence != session.drawn or session.drawing:
@@ -99,7 +96,7 @@ class BackupCalls:
         self._runner.run(work, contained(reply, partial(self._drawn, name, session, reply)))
 
     def end(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``session``: it is not needed any more. One that is gone already is fine."""
+        """Close ``session``. Idempotent."""
         self._drop(str(parameters.get("session") or ""))
         reply({}, None)
 
@@ -112,7 +109,7 @@ class BackupCalls:
         self._begun += 1
         name = f"{self._prefix}-{self._begun}"
         session = self._sessions[name] = _Session(_cut(self._loop.applier.capture()))
-        self._stay(name, session)
+        self._renew(name, session)
         _LOG.info("snapshot is being saved", last_index=label.last_index, session=name)
         return {
             **self._identity,
@@ -129,7 +126,7 @@ class BackupCalls:
         if raft.snapshot is not None and raft.snapshot.last_index == applied:
             return raft.snapshot
         if applied + 1 < raft.log.window_start:
-            # Its entry has left the core's memory before it was applied here, and with it the time it bears.
+            # The label needs the time of that entry, which is no longer in memory.
             raise Busy("this node is still applying what is committed; nothing was begun", next_step="ask again")
         if not applied or not raft.configuration_at(applied)[1].voters:
             raise NotFound("this node has applied nothing yet", next_step="fencepost status")
@@ -139,12 +136,12 @@ class BackupCalls:
         session.drawing = False
         if error is not None:
             self._drop(name)
-            reply(None, _told(error))
+            reply(None, _client_error(error))
             return
         session.drawn += 1
         session.part = part
         if name in self._sessions:
-            self._stay(name, session)
+            self._renew(name, session)
         reply(part, None)
 
     def _find(self, parameters: dict[str, Any]) -> tuple[str, _Session]:
@@ -157,8 +154,8 @@ class BackupCalls:
             )
         return name, session
 
-    def _stay(self, name: str, session: _Session) -> None:
-        """It was used: it expires later."""
+    def _renew(self, name: str, session: _Session) -> None:
+        """Restart the session's idle timer."""
         if session.expiry is not None:
             session.expiry.cancel()
         session.expiry = self._timers.call_later(IDLE_S, self._drop, name)
@@ -169,13 +166,13 @@ class BackupCalls:
             session.expiry.cancel()
 
     def close(self) -> None:
-        """Give up what is open."""
+        """Drop all sessions."""
         for name in list(self._sessions):
             self._drop(name)
 
 
 def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """The same bytes, none of the chunks longer than a part: whoever reads them gets them cut at any place."""
+    """Split chunks that are longer than a part. Readers accept any boundaries."""
     for chunk in chunks:
         for start in range(0, len(chunk), PART_BYTES):
             yield chunk[start : start + PART_BYTES]
@@ -192,8 +189,8 @@ def _draw(chunks: Iterator[bytes], sequence: int) -> dict[str, Any]:
     return {"sequence": sequence, "data": b"".join(pieces), "last": True}
 
 
-def _told(error: BaseException | None) -> FencepostError | None:
+def _client_error(error: BaseException | None) -> FencepostError | None:
     if error is None or isinstance(error, FencepostError):
         return error
-    _LOG.error("snapshot could not be given", exc_info=error)
-    return FencepostError(f"the snapshot could not be given: {type(error).__name__}: {error}")
+    _LOG.error("snapshot could not be encoded", exc_info=error)
+    return FencepostError(f"the snapshot could not be encoded: {type(error).__name__}: {error}")

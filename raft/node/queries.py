@@ -1,4 +1,4 @@
-"""The questions a node answers, method by method, as JSON-like bodies. Read only."""
+"""A node's read-only queries, answered as JSON-like bodies."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LIST_LIMIT_MAX = 1000
 LIST_BYTES_MAX = 1 << 20
 """A page ends once its results and errors reach this size, so that it fits in a frame."""
 LIST_SCAN_MAX = 50_000
-"""Commands looked at in one call; a page may be short, ``next_after`` says where to go on."""
+"""Commands scanned per call. A page may be short; ``next_after`` says where to continue."""
 
 
 class NodeQueries:
@@ -43,10 +43,9 @@ class NodeQueries:
         disk: Callable[[], dict[str, Any]] = dict,
         happened: Callable[[int], list[dict[str, Any]]] = lambda number: [],
     ) -> None:
-        """``identity`` goes into every status as it stands. ``links()`` and ``resources()`` describe
-        peers and resources; ``waiting_reason(operation)`` says why a command stands still;
-        ``addresses()`` are the peer addresses in use, by node id; ``disk()`` says how the log's disk is;
-        ``happened(number)`` is what this node remembers of its own life after the one of that number."""
+        """``identity`` is copied into every status. ``links()``, ``resources()`` and ``disk()`` describe peers,
+        resources and the log's disk. ``addresses()`` maps node ids to peer addresses. ``happened(number)`` returns this
+        node's local events after that number."""
         self._loop = loop
         self._machine = machine
         self._identity = identity
@@ -76,7 +75,7 @@ class NodeQueries:
             if peer in links:
                 links[peer]["match_index"] = progress.match_index
                 links[peer]["replicating"] = progress.state is ProgressState.REPLICATE
-                links[peer]["snapshot"] = _on_its_way(progress)
+                links[peer]["snapshot"] = _snapshot_progress(progress)
         election = self._machine.elections[-1] if self._machine.elections else None
         return {
             **self._identity,
@@ -115,7 +114,7 @@ class NodeQueries:
         }
 
     def member_list(self, parameters: dict[str, Any]) -> dict[str, Any]:
-        """Who is in the cluster by the configuration in force here; how far each is, where this node leads."""
+        """The members of this node's current configuration; on the leader, with their progress."""
         raft = self._loop.raft
         configuration = raft.configuration
         addresses, links = self._addresses(), self._links()
@@ -144,7 +143,7 @@ class NodeQueries:
         }
 
     def _outbox(self) -> dict[str, Any]:
-        """What is remembered, and from where on nothing has ended yet."""
+        """Retention counts and the done watermark."""
         machine = self._machine
         return {
             "operations": len(machine.operations),
@@ -170,7 +169,7 @@ class NodeQueries:
         }
 
     def _last_leader(self) -> dict[str, Any] | None:
-        """Who led before nobody did; None while somebody does."""
+        """The previous leader, while there is no current one."""
         last = self._loop.last_leader
         if last is None or self._loop.raft.leader:
             return None
@@ -192,8 +191,8 @@ class NodeQueries:
         operation = self._machine.operations.get(operation_id)
         confirmed = parameters.get("consistency") not in (None, Consistency.STALE)
         if operation is None and not confirmed and not self._knows_every_command():
-            # Whoever asks may be about to do it again under another id, because nobody knows this one:
-            # a follower, a leader that was cut off, or one that has not caught up cannot tell (S29, S30).
+            # "Not found" may make the caller resubmit under a new id, so it must be certain. A follower,
+            # an isolated leader or one that has not caught up cannot be.
             raise NotLeader(
                 f"no command {operation_id!r} is applied on node {self._identity['node_id']}, "
                 "which is not the leader or does not know yet what others have committed",
@@ -268,7 +267,7 @@ class NodeQueries:
                 break
             last = operation.index
             if self._machine.by_index.get(operation.index) is not operation:
-                continue  # It is forgotten, and the list not swept yet.
+                continue  # Expired, but not yet swept from the list.
             if (
                 (not states or operation.state in states)
                 and (not effect or operation.effect == effect)
@@ -300,7 +299,7 @@ class NodeQueries:
         }
 
 
-def _on_its_way(progress: Progress) -> dict[str, int] | None:
+def _snapshot_progress(progress: Progress) -> dict[str, int] | None:
     """The snapshot that a follower is being sent, and how much of it the follower has."""
     if progress.snapshot is None:
         return None
@@ -312,7 +311,7 @@ def _on_its_way(progress: Progress) -> dict[str, int] | None:
 
 
 def _part(configuration: Configuration, node: str) -> str:
-    """What a member is, in a word. While the configuration is joint, a voter may be on its way in or out."""
+    """A member's kind. In a joint configuration a voter may be incoming or outgoing."""
     if node in configuration.voters:
         return "voter" if not configuration.is_joint or node in configuration.outgoing else "incoming voter"
     return "outgoing voter" if node in configuration.outgoing else "learner"

@@ -1,4 +1,4 @@
-"""What operators read of a node as a whole: its state, to save it, and its log. On a thread of their own."""
+"""Backup and log reads for operators, which share one worker thread."""
 
 from __future__ import annotations
 
@@ -37,6 +37,6 @@ class ReadingCalls:
         return {**self._backup.methods(), **self._log.methods()}
 
     async def close(self) -> None:
-        """Give up what is open, and wait until what is under way has ended. Bounded."""
+        """Drop open sessions, and wait a bounded time for running work."""
         self._backup.close()
         await self._runner.close()

@@ -164,10 +164,10 @@ def test_what_was_given_up_is_said(tmp_path: Path) -> None:
     store.close()
     directory.close()
     result = run("log", "get", "7", "--data-dir", str(tmp_path / "n1"))
-    assert (result.exit_code, "a snapshot holds what it did; the first one that is left is 41" in result.stderr) == (
+    assert (result.exit_code, "compacted into a snapshot; the first remaining entry is 41" in result.stderr) == (
         7, True,
     )  # fmt: skip
-    assert "none, it goes on behind 40" in run("log", "verify", str(tmp_path / "n1")).stdout
+    assert "none, the log continues after 40" in run("log", "verify", str(tmp_path / "n1")).stdout
 
 
 def test_following_shows_what_comes(folder: Path) -> None:

@@ -55,7 +55,7 @@ def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(cluster: Fak
 
 
 def test_a_wildcard_address_is_not_handed_out(cluster, tmp_path):
-    cluster.members.configuration = Configuration(("n1",))
+    cluster.members.configuration = Configuration(("n1",), addresses=(("n1", "[::]:7001"),))
     like(tmp_path, GOOD.replace("127.0.0.1", "0.0.0.0"))
     assert "no address of n1 is known" in run(*config(cluster, tmp_path)).stderr
     assert load(tmp_path / "n4.toml").peers == {}

@@ -90,7 +90,9 @@ def test_a_node_that_does_not_start_stays_a_learner_and_that_is_said_s28(cluster
     cluster.members.silent.add("n4")
     result = run(*at(cluster, "member", "add", "n4", "127.0.0.1:7004"))
     assert result.exit_code == 4
-    assert "error NOT_CAUGHT_UP: n4 is a learner and no voter yet: n4 is behind by 12, last seen never" in result.stderr
+    assert (
+        "error NOT_CAUGHT_UP: n4 is a learner and not yet a voter: n4 is behind by 12, last seen never" in result.stderr
+    )
     assert "fencepost member promote n4" in result.stderr
     assert "nothing was committed" not in result.stderr
     assert cluster.members.configuration.learners == ("n4",)
@@ -181,7 +183,7 @@ def test_a_leader_hands_over_before_it_goes(cluster: FakeCluster) -> None:
     assert "warning: n2 leads, and hands leadership over first" in result.stderr
     assert "n1 leads now, in term 8" in result.stderr
     assert result.stdout.splitlines()[-2:] == [
-        "2 voters, a majority is 2: none may be lost", "stop the process of n2: it takes part no more",
+        "2 voters, a majority is 2: none may be lost", "stop the process of n2: it is no longer a member",
     ]  # fmt: skip
     assert cluster.members.configuration.retired == ("n2",)
 

@@ -51,7 +51,7 @@ def test_a_dry_run_says_what_may_be_lost_and_changes_nothing(folder: Path) -> No
     assert (body["dry_run"], body["previous_incarnation"], body["incarnation"]) == (True, 1, 2)
     assert (body["commit_index"], body["last_index"], body["last_term"]) == (5, 6, 3)
     said = " ".join(body["warnings"])
-    assert "what only n2, n3 had, everything behind index 6 is lost, acknowledged commands among it" in said
+    assert "what only n2, n3 had, everything after index 6 is lost, including acknowledged commands" in said
     assert "entry 6 was not known to be committed on n1 and will be" in said
     assert "nodes of incarnation 1 are refused for good" in said
     assert files(folder / "n1") == before
@@ -60,7 +60,7 @@ def test_a_dry_run_says_what_may_be_lost_and_changes_nothing(folder: Path) -> No
 def test_the_node_goes_on_alone(folder: Path) -> None:
     result = run(*RECOVER, "--yes")
     assert result.exit_code == 0
-    assert "acknowledged commands among it" in result.stderr, "it is said, asked or not"
+    assert "including acknowledged commands" in result.stderr, "it is said, asked or not"
     found = check_directory(folder / "n1")
     assert (found.identity.incarnation, found.identity.voters, found.log.last_index) == (2, ("n1",), 7)
     assert look(folder / "n1").configuration == Configuration(("n1",))
@@ -105,7 +105,7 @@ def test_the_incarnation_may_be_given_and_never_falls(folder: Path) -> None:
     ("configuration", "says"),
     [
         (b"voters n1", "n1 is the only voter and needs nobody else"),
-        (b"voters n2 n3\nlearners n1", "n1 was no voter: prefer a node that was one"),
+        (b"voters n2 n3\nlearners n1", "n1 was not a voter: prefer a node that was one"),
     ],
 )
 def test_it_warns_where_another_way_is_better(folder: Path, configuration: bytes, says: str) -> None:

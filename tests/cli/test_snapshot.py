@@ -82,7 +82,7 @@ def test_a_stopped_node_is_read_up_to_what_it_knew_to_be_committed(folder: Path)
     before = {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()}
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1")
     assert result.exit_code == 0
-    assert "goes on to index 6; what is behind index 5 was not known to be committed" in result.stderr
+    assert "goes on to index 6; everything after index 5 was not known to be committed" in result.stderr
     assert contents(folder / "a.snapshot") == b"".join(contents_of_entries())
     assert {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()} == before
 
@@ -94,7 +94,7 @@ def test_what_can_be_no_source_is_refused(folder: Path) -> None:
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1")
     assert (result.exit_code, "nothing is known to be committed" in result.stderr) == (7, True)
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1", "--from", "127.0.0.1:1")
-    assert (result.exit_code, "two ways" in result.stderr) == (2, True)
+    assert (result.exit_code, "cannot be combined" in result.stderr) == (2, True)
     assert not (folder / "a.snapshot").exists()
 
 

@@ -137,7 +137,7 @@ def test_what_a_node_is_beside_its_role() -> None:
     parts = {row["node"]: row["part"] for row in body["nodes"]}
     assert parts == {"n1": None, "n2": None, "n3": "no member", "n4": "learner", "n5": "waiting"}
     assert body["members"] == {"voters": ["n1", "n2"], "outgoing": [], "learners": ["n4"], "joint": False}
-    assert member_lines(body["members"]) == ["learners, which decide nothing: n4"]
+    assert member_lines(body["members"]) == ["learners, which do not vote: n4"]
     # A node that waits alone is none that has been removed.
     assert summarise({"n5:1": node("n5", "follower", 0, "", voters=[])})["nodes"][0]["part"] == "waiting"
 
@@ -154,8 +154,8 @@ def test_who_is_sent_a_snapshot_and_who_was_not_asked(cluster: FakeCluster) -> N
     lines = result.stdout.splitlines()
     assert [line.split()[7] for line in lines[:4]] == ["SNAPSHOT", "1200", "1200", "1200"]
     assert lines[2].endswith("n4 is being sent a snapshot of 4,000,000 bytes: 25%")
-    assert lines[5] == "learners, which decide nothing: n4"
-    assert "n4 is a member, and its address 127.0.0.1:1 is none of the endpoints" in result.stderr
+    assert lines[5] == "learners, which do not vote: n4"
+    assert "n4 is a member, and its address 127.0.0.1:1 is not among the endpoints" in result.stderr
     _, body = run_json("status", "--endpoints", cluster.endpoints)
     assert body["nodes"][0]["snapshot_index"] == 1200
     assert body["nodes"][1]["peers"]["n4"]["snapshot"] == snapshot
