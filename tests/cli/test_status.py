@@ -161,7 +161,7 @@ def test_who_is_sent_a_snapshot_and_who_was_not_asked(cluster: FakeCluster) -> N
     assert body["nodes"][1]["peers"]["n4"]["snapshot"] == snapshot
     # Whoever was asked and did not answer is listed anyway.
     away = f"{cluster.endpoints},127.0.0.1:1"
-    assert "none of the endpoints" not in run("status", "--endpoints", away).stderr
+    assert "not among the endpoints" not in run("status", "--endpoints", away).stderr
 
 
 def test_a_node_that_found_another_state_elsewhere_says_so() -> None:
