@@ -19,19 +19,26 @@ ResourceFactory = Callable[[str], Resource]
 """Makes a resource (``raft.ports.Resource``) for the cluster of this id. Connects to nothing yet."""
 
 
+class _Default(int):
+    """A default that reads as a number, and can be told from the same number chosen by the user."""
+
+
+_DEFAULT_ATTEMPTS = _Default(10)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retry:
     """When an attempt that did not succeed is followed by another. The pause before attempt n+1 is drawn from zero to
     ``backoff_s * 2**(n-1)``, at most ``backoff_max_s`` (full jitter)."""
 
-    max_attempts: int | None = None
-    """Failed attempts after which a command is dead. None: 10, or until the horizon of a resource that has one."""
+    max_attempts: int = _DEFAULT_ATTEMPTS
+    """Failed attempts after which a command is dead. If not given: 10, and more until the resource's horizon."""
     backoff_s: float = 0.1
     backoff_max_s: float = 30.0
 
     def policy(self) -> RetryPolicy:
         return RetryPolicy(
-            max_attempts=self.max_attempts,
+            max_attempts=None if isinstance(self.max_attempts, _Default) else self.max_attempts,
             backoff_ns=int(self.backoff_s * _S),
             backoff_max_ns=int(self.backoff_max_s * _S),
         )
@@ -88,7 +95,7 @@ class Attached:
             "kind": "attached" if self.guarantee is None else "handlers",
             "guarantee": "" if self.guarantee is None else self.guarantee.value,
             "required": self.required,
-            "max_attempts": self.retry.max_attempts or 10,
+            "max_attempts": int(self.retry.max_attempts),
             "effects": {name: effect.described() for name, effect in sorted(effects.items())},
         }
 

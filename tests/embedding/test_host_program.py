@@ -116,3 +116,9 @@ def test_async_apply_is_refused_and_a_missing_snapshot_is_a_warning(tmp_path):
         Node(settings, Counters())
         Node(settings, NoSnapshot())
     assert [(line["log_level"], line["missing_or_async"]) for line in logs] == [("warning", ["snapshot"])]
+
+
+def test_only_an_explicit_attempt_limit_ends_retries_before_the_horizon():
+    assert Retry().max_attempts == 10
+    assert Retry(backoff_s=1).policy().max_attempts is None
+    assert Retry(max_attempts=10).policy().max_attempts == 10
