@@ -145,9 +145,12 @@ class ClientConnection(AcceptedConnection):
 
     def drained(self) -> None:
         self._stalled_sweeps = 0
-        if self._transport is not None and not self._transport.is_closing():
+        self._loop.call_soon(self._resume)  # Not from within the transport's own write callback.
+
+    def _resume(self) -> None:
+        self._flush()
+        if not self.full and self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
-            self._loop.call_soon(self._flush)  # Not from within the transport's own write callback.
 
     def sweep(self) -> int:
         if self.full and not self.closed:

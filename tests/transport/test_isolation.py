@@ -93,6 +93,7 @@ async def test_a_reading_client_gets_more_answers_than_a_frame_or_its_buffer_hol
         node.script = lambda _node, _connection, request: done(request.request_id, result)
         answers = await asyncio.gather(*(client.submit(command(f"op-{number}")) for number in range(70)))
         assert all(answer.result == result for answer in answers)
+        assert (await client.call("status", {}))["node_id"] == "n1"
         assert node.lines.names() == []
 
 
