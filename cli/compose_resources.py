@@ -36,6 +36,7 @@ def _make(name: str, settings: ResourceConfiguration, cluster_id: str, environme
             {effect: SqliteEffect(each.sql, each.think_ns) for effect, each in settings.effects.items()},
             cluster_id=cluster_id,
             schema=settings.schema,
+            foreign_keys=settings.foreign_keys,
             batch_limit=settings.batch_limit,
         )
     if isinstance(settings, PostgresResourceConfiguration):

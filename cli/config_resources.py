@@ -69,8 +69,11 @@ class ResourceSettings:
         "how long a required resource may stay away before leadership is handed on",
         default=30 * _S,
     )
-    max_attempts: int = setting(
-        "max_attempts", count(1, 1_000_000), "failed attempts after which a command is dead", default=10
+    max_attempts: int | None = setting(
+        "max_attempts",
+        count(1, 1_000_000),
+        "failed attempts after which a command is dead; if unset, 10 and then until the horizon, if there is one",
+        default=None,
     )
     backoff_ns: int = setting("backoff", DURATION, "pause before the second attempt, at most", default=100 * _MS)
     backoff_max_ns: int = setting("backoff_max", DURATION, "the longest pause between attempts", default=30 * _S)
@@ -103,6 +106,9 @@ class SqliteResourceConfiguration(ResourceSettings):
 
     path: Path = setting("path", PATH, "the database file; every node must be able to open it")  # noqa: RUF009 - a field specifier
     schema: str = setting("schema", SQL, "SQL run when the file is opened; must be harmless to repeat", default="")
+    foreign_keys: bool = setting(
+        "foreign_keys", BOOL, "enforce foreign keys, which SQLite does not by default", default=False
+    )
     batch_limit: int = setting("batch_limit", count(1, 10_000), "commands in one transaction, at most", default=512)
     effects: Mapping[str, SqliteEffectConfiguration] = field(default_factory=dict)
 

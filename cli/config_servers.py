@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from ..raft.core.errors import ConfigurationError
 from ..raft.effects.resources.postgres_tables import Dedupe
+from ..raft.effects.resources.server_url import MALFORMED, is_malformed, malformed
 from .config_resources import (
     PostgresEffectConfiguration,
     PostgresResourceConfiguration,
@@ -102,11 +103,10 @@ def _check_address(
 
 def address_problem(url: str, schemes: Sequence[str]) -> str:
     """What is wrong with an address in a file, in words that do not repeat a secret; empty if nothing is."""
-    try:
-        parts = urlsplit(url)
-        secret = parts.password is not None or "password=" in parts.query
-    except ValueError:
-        return "not an address"
+    if is_malformed(url):
+        return f"not an address: it {MALFORMED}"
+    parts = urlsplit(url)
+    secret = parts.password is not None or "password=" in parts.query
     if parts.scheme not in schemes:
         return f"must begin with {schemes[0]}://" + did_you_mean(parts.scheme, schemes)
     return "holds a password; put the whole address into an environment variable and name that: url_env" * secret
@@ -122,6 +122,8 @@ def address_of(resource: ServerConfiguration, environment: Mapping[str, str]) ->
             f"resource {resource.name!r}: the environment variable {resource.url_env} is not set",
             next_step=f"set {resource.url_env} to the address where the node runs; it is never logged",
         )
+    if is_malformed(url):
+        raise malformed(resource.name, f"the url in {resource.url_env}")
     schemes = POSTGRES_SCHEMES if isinstance(resource, PostgresResourceConfiguration) else REDIS_SCHEMES
     if urlsplit(url).scheme not in schemes:
         raise ConfigurationError(

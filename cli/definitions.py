@@ -6,9 +6,9 @@ from __future__ import annotations
 import os
 import sqlite3
 from importlib.util import find_spec
-from typing import Any
 
 from ..raft.core.errors import ConfigurationError
+from ..raft.effects.resources import sqlite_effect
 from ..raft.effects.resources.postgres_effect import Statement
 from ..raft.effects.resources.python import load_handler
 from ..raft.effects.resources.redis_effect import Template
@@ -23,13 +23,6 @@ from .config import (
 )
 from .config_servers import address_of
 from .stores import check_store
-
-
-class _Anything(dict[str, Any]):
-    """Binds every parameter, so that a statement can be prepared without a payload."""
-
-    def __missing__(self, name: str) -> None:
-        return None
 
 
 def check_definitions(configuration: NodeConfiguration) -> tuple[list[str], list[str]]:
@@ -66,7 +59,7 @@ def _check_server(
             problems.append(f"resources.{name}.effects.{effect.name}.{key}: {error.message}")
     library = "asyncpg" if resource.kind == "postgres" else "redis"
     if find_spec(library) is None:
-        warnings.append(f"resources.{name}: {library} is not installed:  pip install 'fencepost[{resource.kind}]'")
+        warnings.append(f"resources.{name}: {library} is not installed:  pip install {library}")
     try:
         address_of(resource, os.environ)
     except ConfigurationError as error:
@@ -95,6 +88,7 @@ def _check_sqlite(name: str, resource: SqliteResourceConfiguration, problems: li
         warnings.append(f"resources.{name}.path: the folder {resource.path.parent} does not exist yet")
     database = sqlite3.connect(":memory:")
     try:
+        database.execute(f"PRAGMA foreign_keys={resource.foreign_keys}")
         for _ in range(2):
             # Twice: it is run at every start of every node.
             try:
@@ -105,8 +99,10 @@ def _check_sqlite(name: str, resource: SqliteResourceConfiguration, problems: li
         for effect in resource.effects.values():
             where = f"resources.{name}.effects.{effect.name}.sql"
             try:
-                database.execute(f"EXPLAIN {effect.sql}", _Anything())
-            except (sqlite3.Error, sqlite3.Warning) as error:
+                sqlite_effect.Statement(name, effect.name, effect.sql).check(database)
+            except ConfigurationError as error:
+                problems.append(f"{where}: {error.message}")
+            except sqlite_effect.TableMissing as error:
                 if not resource.schema and "no such table" in str(error):
                     warnings.append(f"{where}: not checked, because no schema is declared ({error})")
                 else:

@@ -1,7 +1,7 @@
 """How strictly a resource treats writes without a token: off, then observe, then enforce, and never back.
 
 A write with a token is compared in every mode, from the first one on. The mode is about the others: writes of programs
-that reach the resource beside fencepost and show no token (concepts: Writes beside fencepost).
+that reach the resource beside fencepost and show no token (docs/resources/README.md).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class ModeReport(NamedTuple):
     observed_ns: int
     """When anybody began to look."""
     unfenced: int
-    """Rows, statements or requests that were applied without a token: which of them, the kind says (concepts)."""
+    """Rows, statements or requests that were applied without a token: which of them, the kind says."""
     would_reject: int
     """Of what was applied, what ``enforce`` would have refused."""
     last_unfenced_ns: int
@@ -91,7 +91,7 @@ WHY_NOT = {
     ),
     "http": _Reason(
         "what reaches an API beside this cluster is seen by the API alone",
-        "put `fencepost proxy` in front of it and set proxied = true: docs/resources.md",
+        "put `fencepost proxy` in front of it and set proxied = true",
     ),
     "python": _Reason(
         "what its functions write to is not known here",
@@ -150,9 +150,12 @@ def mode_json(report: ModeReport) -> dict[str, Any]:
 
 def seen_json(resource: Resource) -> dict[str, Any] | None:
     """The mode as this process last saw it; None for a resource without modes."""
-    found = modal(resource)
-    seen = None if found is None else found.mode_seen
-    return None if seen is None else mode_json(seen)
+    try:
+        found = modal(resource)
+        seen = None if found is None else found.mode_seen
+        return None if seen is None else mode_json(seen)
+    except Exception:  # A custom resource must not break the status. `resource mode` shows its error.
+        return None
 
 
 class ModeCalls:
@@ -185,10 +188,10 @@ class ModeCalls:
 
     def mode(self, parameters: dict[str, Any], reply: Callable[[Any, Any], None]) -> None:
         resource = self._resource(parameters)
-        name = resource.name
+        name = str(parameters["resource"])
         found = modal(resource)
         if found is None:
-            known = WHY_NOT.get(resource.kind, _Reason("its kind does not say", "see docs/concepts.md"))
+            known = WHY_NOT.get(resource.kind, _Reason("its kind does not say", "fencepost explain MODE_UNSUPPORTED"))
             raise ModeUnsupported(
                 f"resource {name!r} is of kind {resource.kind} and has no mode: {known.why}", next_step=known.instead
             )
@@ -200,18 +203,12 @@ class ModeCalls:
         if wanted and (authority is None or authority.revoked):
             raise NotLeader("only a leader that holds the resource's fence can change its mode", next_step="ask again")
 
-        async def ask() -> ModeReport:
+        async def ask() -> dict[str, Any]:
             await resource.open()
             if not wanted or authority is None:
-                return await found.mode()
-            return await found.set_mode(authority.token, authority.holder, FenceMode(wanted), quiet_ns)
+                report = await found.mode()
+            else:
+                report = await found.set_mode(authority.token, authority.holder, FenceMode(wanted), quiet_ns)
+            return {"resource": name, "now_ns": self._time_ns(), **mode_json(report)}
 
-        self._runtime.run(ask, partial(self._answered, reply, name))
-
-    def _answered(
-        self, reply: Callable[[Any, Any], None], name: str, report: ModeReport | None, error: BaseException | None
-    ) -> None:
-        if error is not None or report is None:
-            reply(None, error)
-            return
-        reply({"resource": name, "now_ns": self._time_ns(), **mode_json(report)}, None)
+        self._runtime.run(ask, reply)

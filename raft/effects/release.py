@@ -8,15 +8,14 @@ from __future__ import annotations
 
 from typing import Any, Protocol, runtime_checkable
 
-import structlog
-
 from ..core.errors import CommandInvalid, NotLeader, WrongCluster
 from ..core.token import FencingToken, token_json
+from ..logs import get_logger
 from ..ports import Resource
 from .authority import Authority
 from .resources.ledger import StoredFence
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 @runtime_checkable

@@ -100,6 +100,12 @@ def test_what_makes_no_sense_is_refused(parameters: dict[str, Any], error: type[
         ask(calls(Modal("sqlite"), leading()), **parameters)
 
 
+def test_an_invalid_report_does_not_break_the_status() -> None:
+    resource = Modal("sqlite")
+    resource.mode_seen = "junk"
+    assert seen_json(resource) is None
+
+
 def any_kind_that_cannot() -> None:
     test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead("s3", "")
 
@@ -112,7 +118,7 @@ def any_kind_that_cannot() -> None:
         (ModeCalls.mode, "next_step=known.instead", "next_step=''", any_kind_that_cannot),
         (ModeCalls.mode, " or authority.revoked", "", test_who_leads_changes_it_and_everybody_may_read),
         (ModeCalls.mode, "authority is None or ", "authority and ", test_who_leads_changes_it_and_everybody_may_read),
-        (seen_json, "None if found is None else", "", any_kind_that_cannot),
+        (seen_json, "except Exception", "except OSError", test_an_invalid_report_does_not_break_the_status),
     ],
 )
 def test_a_planted_fault_is_seen(function: Callable[..., Any], line: str, fault: str, test: Callable[[], None]) -> None:

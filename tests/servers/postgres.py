@@ -17,7 +17,7 @@ import asyncpg
 import pytest
 
 from ..waiting import eventually
-from .program import as_user, end, folder_of, free_port, missing
+from .program import as_user, end, folder_of, free_port, missing, reachable
 
 
 def postgres_programs() -> Path | None:
@@ -137,6 +137,27 @@ def make_postgres_server() -> Iterator[PostgresServer]:
         server = PostgresServer(programs, folder, user)
         yield server
         server.stop(signal.SIGQUIT)
+
+
+@contextmanager
+def pgbouncer(server: PostgresServer, reset: str) -> Iterator[str]:
+    """The URL of a PgBouncer in transaction mode. Its one connection executes ``reset`` after each transaction."""
+    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer") or missing("PgBouncer", "pgbouncer")
+    user, port = "postgres" if os.geteuid() == 0 else None, free_port()
+    with folder_of(user) as folder:
+        settings = folder / "pgbouncer.ini"
+        settings.write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={server.port} user=owner pool_size=1\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+            f"pool_mode = transaction\nserver_reset_query = {reset}\nserver_reset_query_always = 1\n"
+        )
+        settings.chmod(0o644)
+        process = subprocess.Popen(as_user(user, [program, str(settings)]))
+        try:
+            eventually(lambda: reachable(port), within_s=30, what="PgBouncer listens")
+            yield f"postgresql://owner@127.0.0.1:{port}/postgres"
+        finally:
+            end(process, signal.SIGKILL)
 
 
 @pytest.fixture(scope="session")

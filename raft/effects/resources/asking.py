@@ -1,5 +1,5 @@
-"""What a ledger answers about one operation, and when it may be asked (concepts: What can be promised depends on the
-resource).
+"""What a ledger answers about one operation, and when it may be asked
+(docs/guarantees.md).
 
 That nothing is there says something only from behind a claim: what bears a lower token can then come no more.
 """

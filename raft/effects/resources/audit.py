@@ -5,14 +5,25 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 from ...core.errors import CheckFailed
 from ...core.token import FencingToken
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
+
+QUERIES = (
+    "SELECT resource, cluster, incarnation, term, holder FROM {}fence ORDER BY resource",
+    "SELECT sequence, resource, incarnation, term, holder, accepted_before, claimed_ns FROM {}claims ORDER BY sequence",
+    """SELECT accepted, resource, operation_id, effect, lane, log_index, incarnation, term, holder, attempt, digest,
+        result, applied_ns FROM {}operations WHERE resource <> '' ORDER BY accepted""",
+    """SELECT sequence, resource, refused_ns, incarnation, term, holder, stored_incarnation, stored_term, stored_holder,
+        operations, reason FROM {}refusals ORDER BY sequence""",
+)
+"""The arguments of :func:`ledger_of`, for SQLite and PostgreSQL. ``{}`` is the prefix of the tables."""
 
 
 def read_ledger(path: Path | str) -> Ledger:
@@ -24,77 +35,33 @@ def read_ledger(path: Path | str) -> Ledger:
     try:
         with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as connection:
             connection.execute("BEGIN")
-            return Ledger(
-                fences=_fences(connection),
-                claims=_claims(connection),
-                operations=_operations(connection),
-                refusals=_refusals(connection),
-            )
+            return ledger_of(*(connection.execute(query.format("fencepost_")) for query in QUERIES))
     except sqlite3.Error as error:
         raise CheckFailed(f"{path} cannot be read as a ledger: {error}", next_step="check the path") from error
 
 
-def _fences(connection: sqlite3.Connection) -> list[StoredFence]:
-    rows = connection.execute(
-        "SELECT resource, cluster, incarnation, term, holder FROM fencepost_fence ORDER BY resource"
+def ledger_of(
+    fences: Iterable[Any], claims: Iterable[Any], operations: Iterable[Any], refusals: Iterable[Any]
+) -> Ledger:
+    return Ledger(
+        [StoredFence(*_with_token(row, 2)) for row in fences],
+        [ClaimRecord(*_with_token(row, 2)) for row in claims],
+        [AcceptedOperation(*_with_token(row, 6)) for row in operations],
+        [Refusal(*_with_token(_with_token(row, 6), 3))._replace(operations=json.loads(row[9])) for row in refusals],
     )
-    return [
-        StoredFence(resource, cluster, FencingToken(incarnation, term), holder)
-        for resource, cluster, incarnation, term, holder in rows
-    ]
 
 
-def _claims(connection: sqlite3.Connection) -> list[ClaimRecord]:
-    rows = connection.execute(
-        """SELECT sequence, resource, incarnation, term, holder, accepted_before, claimed_ns
-           FROM fencepost_claims ORDER BY sequence"""
-    )
-    return [
-        ClaimRecord(sequence, resource, FencingToken(incarnation, term), holder, accepted_before, claimed_ns)
-        for sequence, resource, incarnation, term, holder, accepted_before, claimed_ns in rows
-    ]
-
-
-def _operations(connection: sqlite3.Connection) -> list[AcceptedOperation]:
-    rows = connection.execute(
-        """SELECT accepted, resource, operation_id, effect, lane, log_index, incarnation, term, holder, attempt,
-                  digest, result, applied_ns
-           FROM fencepost_operations ORDER BY accepted"""
-    )
-    return [
-        AcceptedOperation(row[0], row[1], row[2], row[3], row[4], row[5], FencingToken(row[6], row[7]), *row[8:])
-        for row in rows
-    ]
-
-
-def _refusals(connection: sqlite3.Connection) -> list[Refusal]:
-    rows = connection.execute(
-        """SELECT sequence, resource, refused_ns, incarnation, term, holder, stored_incarnation, stored_term,
-                  stored_holder, operations, reason
-           FROM fencepost_refusals ORDER BY sequence"""
-    )
-    return [
-        Refusal(
-            row[0],
-            row[1],
-            row[2],
-            FencingToken(row[3], row[4]),
-            row[5],
-            FencingToken(row[6], row[7]),
-            row[8],
-            json.loads(row[9]),
-            row[10],
-        )
-        for row in rows
-    ]
+def _with_token(row: Any, column: int) -> list[Any]:
+    """The row with an incarnation and the term after it joined into a token."""
+    return [*row[:column], FencingToken(row[column], row[column + 1]), *row[column + 2 :]]
 
 
 def check_ledger(ledger: Ledger) -> list[str]:
     """What violates the promise of a fenced resource, one sentence each; empty if nothing does.
 
-    - Once a token was accepted, no lower one is (concepts: The fencing token).
+    - Once a token was accepted, no lower one is (docs/guarantees.md).
     - No two holders share a token.
-    - An operation id is accepted once (concepts: Operation ids).
+    - An operation id is accepted once (docs/guarantees.md).
     - The operations of a lane are accepted in log order (S52).
     """
     return [

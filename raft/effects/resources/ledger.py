@@ -1,6 +1,6 @@
 """What a fenced resource remembers, as values, and the one comparison every resource makes.
 
-The rules of the fence (concepts: The fencing token) stand here once. A resource calls :func:`check_fence` *inside* the
+The rules of the fence (docs/guarantees.md) stand here once. A resource calls :func:`check_fence` *inside* the
 atomic step that also dedupes and applies: a check followed by a separate write is a defect.
 """
 

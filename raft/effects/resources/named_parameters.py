@@ -15,8 +15,9 @@ _TOKENS = re.compile(
     | (?P<dollar>\$(?P<tag>(?:[A-Za-z_]\w*)?)\$.*?\$(?P=tag)\$)
     | (?P<number>\$\d+)
     | (?P<cast>::)
-    | :(?P<name>[A-Za-z_]\w*)
-    | (?P<word>[A-Za-z_][\w$]*)
+    | :(?P<name>[^\W\d]\w*)
+    | (?P<word>[^\W\d][\w$]*)
+    | (?P<end>;)
     """,
     re.VERBOSE | re.DOTALL,
 )
@@ -31,29 +32,37 @@ class Numbered(NamedTuple):
     """The name of ``$1``, ``$2`` and so on. A name that is used twice has one number."""
     words: tuple[str, ...]
     """Every word and quoted identifier outside strings and comments, in lower case, in order."""
+    identifiers: frozenset[str]
+    """The same, as the catalog spells them."""
 
 
 def number_parameters(sql: str) -> Numbered:
     """Replace each ``:name`` outside strings, identifiers and comments. ``::type`` is a cast and stays.
 
-    Raises ValueError for ``$1``: which value would that be.
+    Raises ValueError for a numbered parameter and for a second statement.
     """
     parts: list[str] = []
     names: list[str] = []
     words: list[str] = []
-    position = 0
+    spellings: set[str] = set()
+    position, ended = 0, False
     while (found := _TOKENS.search(sql, position)) is not None:
         parts.append(sql[position : found.start()])
         position = found.end()
         kind = found.lastgroup
         if kind == "number":
             raise ValueError("its parameters must have names, as in :account")
+        if kind == "word" and ended:
+            raise ValueError("it has multiple commands, and must be one statement")
+        ended = ended or (kind == "end" and bool(words))
         if kind == "block":
             position = _end_of_comment(sql, found.end())
         elif kind == "word":
             words.append(found[0].lower())
+            spellings.add(found[0].encode().lower().decode())  # The server folds only ASCII.
         elif kind == "identifier":
             words.append(found[0][1:-1].replace('""', '"').lower())
+            spellings.add(found[0][1:-1].replace('""', '"'))
         if kind == "name":
             name = found["name"]
             if name not in names:
@@ -62,7 +71,7 @@ def number_parameters(sql: str) -> Numbered:
         else:
             parts.append(sql[found.start() : position])
     parts.append(sql[position:])
-    return Numbered("".join(parts), tuple(names), tuple(words))
+    return Numbered("".join(parts), tuple(names), tuple(words), frozenset(spellings))
 
 
 def _end_of_comment(sql: str, position: int) -> int:

@@ -14,19 +14,19 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
-import structlog
-
-from ...core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
+from ...core.errors import ConfigurationError, FenceError
 from ...core.token import FencingToken
-from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...logs import get_logger
+from ...ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
 from ..modes import FenceMode, ModeReport
-from .asking import UNTOLD, answer, still_holds
-from .ledger import StoredFence, check_fence, check_kept
-from .outcomes import BEHIND, Known, failed, waits
-from .postgres_batch import Again, Batch, LaneMark
-from .postgres_connection import CommitRefused, PostgresBounds, PostgresConnection
+from ..release import check_release
+from .asking import UNTOLD, answer
+from .ledger import StoredFence, check_fence
+from .outcomes import Known, again
+from .postgres_batch import Batch, LaneMark
+from .postgres_catalog import Catalog, Migrated
+from .postgres_connection import PostgresBounds, PostgresConnection, Session
 from .postgres_effect import PostgresEffect, Statement
-from .postgres_errors import Cause, cause_of
 from .postgres_guard import Guard
 from .postgres_tables import (
     DELETE_OPERATIONS,
@@ -39,23 +39,26 @@ from .postgres_tables import (
     RAISE_FENCE,
     READ_FENCE,
     READ_KNOWN,
-    READ_NEWEST,
     READ_OLDEST,
     READ_OPERATIONS,
+    RELEASE,
     WRITE_CLAIM,
     WRITE_OPERATIONS,
     WRITE_OPERATIONS_AND_LANES,
     WRITE_REFUSAL,
     Dedupe,
 )
-from .pruning import Row, Sifted, sift
+from .pruning import Row, sift
+from .sql_ledger import Again, BatchRefused, Claim, OneByOne, refusable
 
 __all__ = ["Dedupe", "PostgresBounds", "PostgresEffect", "PostgresResource"]
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 LANES_COUNTED_MAX = 10_000
+RELEASE_TIMEOUT_S = 600
+"""Deleting a large ledger may take longer than a statement is otherwise allowed."""
 
 
 def stored_fence(resource: str, row: Any) -> StoredFence:
@@ -109,26 +112,22 @@ class PostgresResource:
             bounds=bounds or PostgresBounds(),
         )
         self._time_ns = time_ns
-        self._claimed: FencingToken | None = None
-        self._holder = ""
-        """Who has claimed it."""
-        self._pruned = 0
-        """Up to where, in the order of acceptance, nothing is left that may go; since the last claim."""
+        self._claim = Claim(name, cluster_id)
+        self._catalog = Catalog(name, self._statements.values())
         self._grown: dict[str, int] = {}
         """By lane, what it has done here since it was last made to forget."""
         self._guard = Guard(name)
         self._lock = asyncio.Lock()
-        self._checked = 0
 
     @property
     def guarantee(self) -> Guarantee:
         """``fenced``, or ``keyed`` on a server that may forget what it has said: with it goes the fence."""
-        return Guarantee.KEYED if self._connection.shortfall else Guarantee.FENCED
+        return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
 
     @property
     def guarantee_reason(self) -> str:
         """Why it is not ``fenced``; empty if it is."""
-        return self._connection.shortfall
+        return "; ".join(filter(None, (self._connection.shortfall, self._catalog.shortfall)))
 
     @property
     def absence_is_final(self) -> bool:
@@ -148,42 +147,18 @@ class PostgresResource:
         :class:`ResourceUnavailable` (out of reach, starting, a standby).
         """
         async with self._lock:
-            connection = await self._connection.open()
-            if self._checked == self._connection.opened:
-                return
-            for statement in self._statements.values():
-                await self._check(connection, statement)
-            # Preparing leaves the implicit transaction open until the next request, with its locks.
-            await self._connection.settle()
-            self._checked = self._connection.opened
+            await self._describe(strictly=True)
 
-    async def _check(self, connection: Any, statement: Statement) -> None:
-        try:
-            await statement.prepare(connection, self._connection.opened)
-        except Exception as error:
-            cause = cause_of(error)
-            if cause is Cause.MISSING:
-                _log.warning(
-                    "effect waits for its table", resource=self.name, effect=statement.effect, reason=str(error)
-                )
-            elif cause in (Cause.STATEMENT, Cause.ATTEMPT):
-                raise statement.error(error) from error
-            else:
-                self._connection.drop()
-                raise self._connection.unavailable(error, "cannot be prepared") from error
+    async def _describe(self, *, strictly: bool = False) -> None:
+        """Describe the statements after a reconnect or a migration, without holding the fence."""
+        if await self._connection.open() is not self._catalog.described_on:
+            async with self._connection.transaction() as connection:
+                await self._catalog.describe(connection, strictly=strictly)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        async with self._lock, self._refusable() as refusal, self._connection.transaction() as connection:
-            stored = await self._locked_fence(connection)
-            try:
-                await self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                refusal.append(error)
-                await self._record_refusal(connection, error, token, holder, stored, [])
-            else:
-                await self._guard.claimed(connection, self._connection.opened, self._statements.values())
-        self._claimed, self._holder = token, holder
-        self._pruned = 0
+        async with self._lock, self._fenced(token, holder, claiming=True) as (connection, stored, newest):
+            await self._guard.claimed(connection, self._statements.values())
+        self._claim.made(token, holder, newest)
         return None if stored is None else Fence(stored.token, stored.holder)
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
@@ -191,45 +166,31 @@ class PostgresResource:
             raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
         async with self._lock:
             try:
-                return await self._transact(token, holder, Batch(attempts, self._statements, careful=False))
-            except Again as again:
-                contended = again.contended
-            except CommitRefused:
-                return await self._execute_singly(token, holder, attempts)
-            try:
-                batch = Batch(attempts, self._statements, careful=True, alone=contended)
-                return await self._transact(token, holder, batch)
-            except CommitRefused:
-                return await self._execute_singly(token, holder, attempts)
+                return await self._settle(token, holder, attempts)
+            except BatchRefused:
+                singly = OneByOne(attempts)
+            for attempt in singly:
+                with singly.deciding():
+                    singly.outcomes += await self._settle(token, holder, [attempt])
+            return singly.outcomes
 
     async def query(self, attempt: Attempt) -> Answered:
         row = await self._look(QUERY, self.name, attempt.operation_id, attempt.lane)
         fence = None if row is None else stored_fence(self.name, row)
-        claimed = self._claimed
-        if claimed is None or not still_holds(self.name, fence, self._cluster_id, claimed, self._holder):
+        claimed = self._claim.held(fence, 0 if row is None else row["newest"])
+        if claimed is None:
             return UNTOLD
         known = None if row["digest"] is None else Known(row["digest"], row["result"])
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         """Of ordered lanes it keeps what :meth:`_forget` leaves: a lane's mark says what it holds no longer."""
-        sifted = Sifted([], self._pruned, False)
-        async with self._lock, self._refusable() as refusal, self._connection.transaction() as connection:
-            stored = await self._locked_fence(connection)
-            check_kept(self.name, stored, self._claimed)
-            try:
-                await self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                refusal.append(error)
-                await self._record_refusal(connection, error, token, holder, stored, [])
-            else:
-                in_lanes = self.dedupe is Dedupe.TABLE
-                newest = await connection.fetchval(READ_NEWEST, self.name)
-                found = await connection.fetch(READ_OLDEST, self.name, token.incarnation, self._pruned, limit, in_lanes)
-                rows = [Row(*row) for row in found]
-                sifted = sift(rows, below=below, newest=newest, begin=self._pruned, limit=limit)
-                await connection.execute(DELETE_OPERATIONS, self.name, sifted.gone)
-        self._pruned = sifted.begin
+        async with self._lock, self._fenced(token, holder) as (connection, _, newest):
+            begin, in_lanes = self._claim.pruned, self.dedupe is Dedupe.TABLE
+            found = await connection.fetch(READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
+            sifted = sift([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
+            await connection.execute(DELETE_OPERATIONS, self.name, sifted.gone)
+        self._claim.pruned = sifted.begin
         return sifted.more
 
     async def fence(self) -> Fence | None:
@@ -237,16 +198,25 @@ class PostgresResource:
         return None if row is None else Fence(FencingToken(row["incarnation"], row["term"]), row["holder"])
 
     async def _look(self, statement: str, *parameters: Any) -> Any:
-        async with self._lock:
-            connection = await self._connection.open()
-            try:
-                return await connection.fetchrow(statement, *parameters)
-            except Exception as error:
-                self._connection.drop()
-                raise self._connection.unavailable(error, "cannot be read") from error
-            except BaseException:
-                self._connection.drop()
-                raise
+        async with self._lock, self._connection.transaction() as connection:
+            return await connection.fetchrow(statement, *parameters)
+
+    async def foreign_fence(self) -> StoredFence | None:
+        row = await self._look(READ_FENCE, self.name)
+        return None if row is None or row["cluster"] == self._cluster_id else stored_fence(self.name, row)
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        async with self._lock, self._connection.transaction() as connection:
+            stored, _ = await self._locked_fence(connection)
+            if not check_release(self.name, stored, self._cluster_id, owner):
+                return False
+            await connection.execute(f"SET LOCAL statement_timeout = '{RELEASE_TIMEOUT_S}s'")
+            await connection.driver.execute(
+                RELEASE, self.name, self._cluster_id, *token, holder, timeout=RELEASE_TIMEOUT_S
+            )
+            await connection.execute(WRITE_CLAIM, self.name, *token, holder, self._time_ns())
+        self._claim.made(token, holder, 0)
+        return True
 
     # -- modes (``effects.modes.ModalResource``) -----------------------------------------------------
 
@@ -255,31 +225,14 @@ class PostgresResource:
         return self._guard.seen
 
     async def mode(self) -> ModeReport:
-        async with self._lock:
-            connection = await self._connection.open()
-            try:
-                return await self._guard.read(connection)
-            except Exception as error:
-                self._connection.drop()
-                raise self._connection.unavailable(error, "cannot be read") from error
-            except BaseException:
-                self._connection.drop()
-                raise
+        async with self._lock, self._connection.transaction() as connection:
+            return await self._guard.read(connection)
 
     async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
         async with self._lock:
             self._guard.forget()
-            async with self._refusable() as refusal, self._connection.transaction() as connection:
-                stored = await self._locked_fence(connection)
-                check_kept(self.name, stored, self._claimed)
-                try:
-                    await self._pass_fence(connection, stored, token, holder)
-                except FenceError as error:
-                    refusal.append(error)
-                    await self._record_refusal(connection, error, token, holder, stored, [])
-                else:
-                    statements, opened = self._statements.values(), self._connection.opened
-                    await self._guard.step(connection, opened, statements, mode, quiet_ns, self._time_ns)
+            async with self._fenced(token, holder) as (connection, _, _):
+                await self._guard.step(connection, self._statements.values(), mode, quiet_ns, self._time_ns)
         report = await self.mode()
         _log.info("fence mode", resource=self.name, mode=report.mode.value, guarded=report.guarded)
         return report
@@ -291,85 +244,68 @@ class PostgresResource:
 
     # -- one transaction ---------------------------------------------------------------------------
 
+    async def _settle(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        """Commit the attempts in one transaction. Raises :class:`BatchRefused`."""
+        for _ in range(2):
+            with contextlib.suppress(Migrated):
+                try:
+                    return await self._transact(token, holder, Batch(attempts, self._statements, careful=False))
+                except Again as error:
+                    batch = Batch(attempts, self._statements, careful=True, alone=error.contended)
+                return await self._transact(token, holder, batch)
+        raise BatchRefused(again("a table or function was altered while the statement executed"))
+
     async def _transact(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
-        """One transaction over the batch. Raises :class:`Again` if it must be run once more."""
+        """One transaction over the batch. Raises :class:`Again` or :class:`Migrated` if it must be repeated."""
         try:
-            return await self._transact_once(token, holder, batch)
+            async with self._fenced(token, holder, batch.attempts) as (connection, _, _):
+                if batch.careful:
+                    await self._catalog.verify(connection)
+                known, marks = await self._known(connection, batch.attempts)
+                await batch.run(connection, token, known, marks)
+                await self._guard.batch_done(connection)
+                await self._catalog.executed(connection, {attempt.effect for attempt, _ in batch.applied})
+                await self._record(connection, token, holder, batch)
+                newest = await self._catalog.verify(connection)
         except BaseException:
             self._guard.forget()
             raise
-
-    async def _transact_once(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
-        async with self._refusable() as refusal, self._connection.transaction() as connection:
-            stored = await self._locked_fence(connection)
-            check_kept(self.name, stored, self._claimed)
-            try:
-                await self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                # Nothing was written so far: what commits now is the record of the refusal alone.
-                refusal.append(error)
-                operations = [attempt.operation_id for attempt in batch.attempts]
-                await self._record_refusal(connection, error, token, holder, stored, operations)
-            else:
-                known, marks = await self._known(connection, batch.attempts)
-                await batch.run(connection, self._connection.opened, token, known, marks)
-                await self._guard.batch_done(connection)
-                await self._record(connection, token, holder, batch)
+        self._claim.newest = newest
         return batch.outcomes
 
-    async def _execute_singly(
-        self, token: FencingToken, holder: str, attempts: Sequence[Attempt]
-    ) -> list[AttemptOutcome]:
-        """A transaction each: a deferred constraint speaks up only at COMMIT, and does not say for whom."""
-        outcomes: list[AttemptOutcome] = []
-        blocked: set[str] = set()
-        for position, attempt in enumerate(attempts):
-            if attempt.lane and attempt.lane in blocked:
-                outcomes.append(BEHIND)
-                continue
-            try:
-                (outcome,) = await self._transact(token, holder, Batch([attempt], self._statements, careful=True))
-            except CommitRefused as error:
-                outcome = failed(error)
-            except (FenceError, ResourceUnavailable) as error:
-                if not position:
-                    raise
-                # Earlier ones are decided and must be told of; the next batch will hear the error.
-                # One whose commit was not answered may be in: UNKNOWN until the ledger is asked again.
-                unknown = error.outcome is Outcome.UNKNOWN
-                status = AttemptStatus.UNKNOWN if unknown else AttemptStatus.NOT_ATTEMPTED
-                outcomes.append(AttemptOutcome(status, b"", error.message, False))
-                return outcomes + [waits(error.message)] * (len(attempts) - position - 1)
-            outcomes.append(outcome)
-            if outcome.status is not AttemptStatus.SUCCEEDED:
-                blocked.add(attempt.lane)
-        return outcomes
-
-    @staticmethod
     @contextlib.asynccontextmanager
-    async def _refusable() -> AsyncIterator[list[FenceError]]:
-        """Raises the refusal put into the list, once its record is committed, or cannot be."""
-        refusal: list[FenceError] = []
-        try:
-            yield refusal
-        except (ResourceUnavailable, CommitRefused):
-            if not refusal:
-                raise
-        if refusal:
-            raise refusal[0]
+    async def _fenced(
+        self, token: FencingToken, holder: str, attempts: Sequence[Attempt] = (), *, claiming: bool = False
+    ) -> AsyncIterator[tuple[Session, StoredFence | None, int]]:
+        """A transaction that has passed the fence, with the fence and the newest operation that it found."""
+        await self._describe()
+        with refusable(self.name, token, len(attempts)) as refusal:
+            async with self._connection.transaction(of_batch=bool(attempts)) as connection:
+                stored, newest = await self._locked_fence(connection)
+                self._claim.check(stored, newest, claiming=claiming)
+                try:
+                    await self._pass_fence(connection, stored, token, holder)
+                except FenceError as error:
+                    refusal.append(error)
+                    operations = [attempt.operation_id for attempt in attempts]
+                    await self._record_refusal(connection, error, token, holder, stored, operations)
+                else:
+                    yield connection, stored, newest
 
     # -- the parts of the transaction --------------------------------------------------------------
 
-    async def _locked_fence(self, connection: Any) -> StoredFence | None:
-        """The fence, its row locked until the transaction ends: nobody passes it meanwhile."""
+    async def _locked_fence(self, connection: Session) -> tuple[StoredFence | None, int]:
+        """The fence, locked until the transaction ends, and the sequence number of the newest operation."""
         row = await connection.fetchrow(LOCK_FENCE, self.name)
         if row is None:
             # No row to lock yet: two leaders that come for the first time must still meet.
             await connection.execute(LOCK_FIRST_FENCE, self.name)
             row = await connection.fetchrow(LOCK_FENCE, self.name)
-        return None if row is None else stored_fence(self.name, row)
+        return (None, 0) if row is None else (stored_fence(self.name, row), row["newest"])
 
-    async def _pass_fence(self, connection: Any, stored: StoredFence | None, token: FencingToken, holder: str) -> None:
+    async def _pass_fence(
+        self, connection: Session, stored: StoredFence | None, token: FencingToken, holder: str
+    ) -> None:
         rises = check_fence(self.name, stored, self._cluster_id, token, holder)
         if not rises:
             return
@@ -380,7 +316,7 @@ class PostgresResource:
         await connection.execute(WRITE_CLAIM, self.name, *token, holder, self._time_ns())
 
     async def _known(
-        self, connection: Any, attempts: Sequence[Attempt]
+        self, connection: Session, attempts: Sequence[Attempt]
     ) -> tuple[dict[str, Known], dict[str, LaneMark]]:
         """What is applied already, and how far the lanes have come, of all attempts at once."""
         known: dict[str, Known] = {}
@@ -400,7 +336,7 @@ class PostgresResource:
                 marks[lane] = LaneMark((places[0], places[1]), (places[2], places[3]))
         return known, marks
 
-    async def _record(self, connection: Any, token: FencingToken, holder: str, batch: Batch) -> None:
+    async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Batch) -> None:
         if not batch.applied:
             return
         columns = zip(
@@ -418,7 +354,7 @@ class PostgresResource:
         if self.dedupe is Dedupe.ORDERED_LANE:
             await self._forget(connection, batch)
 
-    async def _forget(self, connection: Any, batch: Batch) -> None:
+    async def _forget(self, connection: Session, batch: Batch) -> None:
         """Give up what lanes hold beyond their latest results: not at every step, which would cost as much as the
         step, but when a lane has gone on by half of them."""
         grown = self._grown
@@ -435,7 +371,7 @@ class PostgresResource:
 
     async def _record_refusal(
         self,
-        connection: Any,
+        connection: Session,
         error: FenceError,
         token: FencingToken,
         holder: str,
@@ -443,9 +379,6 @@ class PostgresResource:
         operations: list[str],
     ) -> None:
         """Keep the proof where the fence is. The refusal stands even if this cannot be written."""
-        _log.warning(
-            "refused at the fence", resource=self.name, code=error.code, token=str(token), operations=len(operations)
-        )
         if stored is None or stored.cluster != self._cluster_id:
             return  # Another cluster's ledger is not ours to write into.
         await connection.execute(

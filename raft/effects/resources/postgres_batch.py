@@ -11,7 +11,6 @@ from ...ports import Attempt, AttemptOutcome, AttemptStatus
 from .outcomes import (
     BEHIND,
     Known,
-    again,
     duplicate_or_superseded,
     failed,
     replay,
@@ -20,9 +19,11 @@ from .outcomes import (
     unknown_effect,
     waits,
 )
-from .postgres_effect import NotBindable, Statement
-from .postgres_errors import Cause, cause_of
+from .postgres_effect import Statement
+from .postgres_errors import Cause, cause_of, outcome_of
 from .postgres_run import RUN_BYTES_MAX, size_of
+from .sql_ledger import Again
+from .sql_values import NotBindable
 
 FAILURES_SHARE = 16
 """Where more than one in so many fails, looking for them in halves costs more than it spares."""
@@ -36,15 +37,6 @@ class LaneMark(NamedTuple):
     """How far the lane has come."""
     forgotten: Place
     """Up to where what it did is no longer kept (``ordered-lane``); (0, 0) if all of it is."""
-
-
-class Again(Exception):
-    """Roll back and run the batch once more, carefully."""
-
-    def __init__(self, *, contended: bool = False) -> None:
-        super().__init__()
-        self.contended = contended
-        """It met another writer: each attempt that meets him waits for him."""
 
 
 class _Item(NamedTuple):
@@ -125,7 +117,6 @@ class Batch:
     async def run(
         self,
         connection: Any,
-        opened: int,
         token: FencingToken,
         known: dict[str, Known],
         lanes: Mapping[str, LaneMark],
@@ -135,7 +126,7 @@ class Batch:
         self._known, self._blocked, self._found, self._failures = known, set(), {}, 0
         for position, attempt in enumerate(self.attempts):
             if self._run.bears_on(attempt):
-                await self._send(connection, opened)
+                await self._send(connection)
             if attempt.lane and attempt.lane in self._blocked:
                 self._found[position] = BEHIND
                 continue
@@ -147,8 +138,8 @@ class Batch:
             if outcome is not None:
                 self._decide(position, attempt, outcome)
                 continue
-            await self._attempt(connection, opened, position, attempt)
-        await self._send(connection, opened)
+            await self._attempt(connection, position, attempt)
+        await self._send(connection)
         self.outcomes = [self._found[position] for position in range(len(self.attempts))]
 
     def _decide(self, position: int, attempt: Attempt, outcome: AttemptOutcome) -> None:
@@ -181,75 +172,68 @@ class Batch:
             return duplicate_or_superseded(attempt, mark.reached[1])
         return superseded(attempt, mark.reached[1])
 
-    async def _attempt(self, connection: Any, opened: int, position: int, attempt: Attempt) -> None:
+    async def _attempt(self, connection: Any, position: int, attempt: Attempt) -> None:
         """Put it to the run that is sent next, if it can be bound."""
         statement = self._statements.get(attempt.effect)
         if statement is None:
-            await self._refuse(connection, opened, position, attempt, unknown_effect(attempt))
+            await self._refuse(connection, position, attempt, unknown_effect(attempt))
             return
         try:
-            if not statement.is_prepared(opened):
-                outcome = await self._prepare(connection, opened, statement)
+            if not statement.is_prepared:
+                outcome = await self._prepare(connection, statement)
                 if outcome is not None:
-                    await self._refuse(connection, opened, position, attempt, outcome)
+                    await self._refuse(connection, position, attempt, outcome)
                     return
             values = statement.bind(attempt)
         except NotBindable as error:
             if not self.careful:
                 raise Again from error
-            await self._refuse(connection, opened, position, attempt, failed(error))
+            await self._refuse(connection, position, attempt, failed(error))
             return
         if self.alone or not self._run.takes(statement, values):
-            await self._send(connection, opened)
+            await self._send(connection)
         self._run.add(statement, _Item(position, attempt, values))
 
-    async def _refuse(
-        self, connection: Any, opened: int, position: int, attempt: Attempt, outcome: AttemptOutcome
-    ) -> None:
+    async def _refuse(self, connection: Any, position: int, attempt: Attempt, outcome: AttemptOutcome) -> None:
         """It has not come to the server; but if one before it in its lane fails there, it has not had its turn."""
         if attempt.lane in self._run.lanes:
-            await self._send(connection, opened)
+            await self._send(connection)
         self._decide(position, attempt, BEHIND if attempt.lane and attempt.lane in self._blocked else outcome)
 
-    async def _prepare(self, connection: Any, opened: int, statement: Statement) -> AttemptOutcome | None:
+    async def _prepare(self, connection: Any, statement: Statement) -> AttemptOutcome | None:
         """What the server's refusal means for the attempt that needs it; None if it is prepared."""
         if not self.careful:
-            with _or_again():
-                await statement.prepare(connection, opened)
+            raise Again
+        await self._send(connection)  # Before a savepoint that may be rolled back to.
+        error = await connection.apart(statement.prepare, connection)
+        if error is None:
+            await statement.find_scales(connection)
             return None
-        await self._send(connection, opened)  # Before a savepoint that may be rolled back to.
-        await connection.execute("SAVEPOINT attempt")
-        try:
-            await statement.prepare(connection, opened)
-        except Exception as error:
-            outcome = _judged(statement, error)
-        else:
-            await connection.execute("RELEASE SAVEPOINT attempt")
-            return None
-        await connection.execute("ROLLBACK TO SAVEPOINT attempt; RELEASE SAVEPOINT attempt")
-        return outcome
+        message = statement.explain(error)
+        # No value was sent, so this is not the command's fault.
+        return waits(message) if cause_of(error) is Cause.ATTEMPT else outcome_of(error, message)
 
     # -- sending -------------------------------------------------------------------------------------
 
-    async def _send(self, connection: Any, opened: int) -> None:
+    async def _send(self, connection: Any) -> None:
         run, self._run = self._run, _Run()
         if run.statement is None:
             return
         if self.careful:
-            await self._settle(connection, opened, run.statement, run.items)
+            await self._settle(connection, run.statement, run.items)
             return
         with _or_again():
-            results = await self._exchange(connection, opened, run.statement, run.items)
-        self._applied(run.items, results)
+            await self._exchange(connection, run.statement, run.items)
 
-    @staticmethod
-    async def _exchange(connection: Any, opened: int, statement: Statement, items: Sequence[_Item]) -> Sequence[bytes]:
+    async def _exchange(self, connection: Any, statement: Statement, items: Sequence[_Item]) -> None:
         if len(items) == 1:
-            return [await statement.run(items[0].values)]
-        await statement.runs.prepare(connection, opened)
-        return await statement.run_all([item.values for item in items])
+            results = [await statement.run(items[0].values)]
+        else:
+            await statement.runs.prepare(connection)
+            results = await statement.run_all([item.values for item in items])
+        self._applied(items, results)
 
-    async def _settle(self, connection: Any, opened: int, statement: Statement, items: Sequence[_Item]) -> None:
+    async def _settle(self, connection: Any, statement: Statement, items: Sequence[_Item]) -> None:
         """In one exchange if all succeed, else in two halves, one after the other: each fails alone."""
         for item in items:
             if item.attempt.lane in self._blocked:  # By one that was sent with it.
@@ -257,18 +241,10 @@ class Batch:
         items = [item for item in items if item.position not in self._found]
         if not items:
             return
-        await connection.execute("SAVEPOINT attempt")
-        try:
-            results = await self._exchange(connection, opened, statement, items)
-        except NotBindable as error:
-            outcome = failed(error)
-        except Exception as error:
-            outcome = _judged(statement, error)
-        else:
-            await connection.execute("RELEASE SAVEPOINT attempt")
-            self._applied(items, results)
+        error = await connection.apart(self._exchange, connection, statement, items)
+        if error is None:
             return
-        await connection.execute("ROLLBACK TO SAVEPOINT attempt; RELEASE SAVEPOINT attempt")
+        outcome = outcome_of(error, statement.explain(error))
         if len(items) == 1:
             self._failures += 1
             self._decide(items[0].position, items[0].attempt, outcome)
@@ -279,7 +255,7 @@ class Batch:
         parts = len(items) if singly else 2
         for part in range(parts):
             first, last = len(items) * part // parts, len(items) * (part + 1) // parts
-            await self._settle(connection, opened, statement, items[first:last])
+            await self._settle(connection, statement, items[first:last])
 
 
 @contextlib.contextmanager
@@ -287,22 +263,7 @@ def _or_again() -> Iterator[None]:
     """Whatever is about an attempt is found out by running the batch carefully."""
     try:
         yield
-    except NotBindable as error:
-        raise Again from error
     except Exception as error:
         if cause_of(error) is Cause.SERVER:
             raise
         raise Again(contended=cause_of(error) is Cause.CONTENTION) from error
-
-
-def _judged(statement: Statement, error: Exception) -> AttemptOutcome:
-    """What an error in the statement says about its attempt. Raises it again where it is about the server."""
-    cause = cause_of(error)
-    if cause is Cause.ATTEMPT:
-        return failed(error)
-    if cause is Cause.CONTENTION:
-        return again(error)
-    if cause in (Cause.MISSING, Cause.STATEMENT):
-        # Never failed for it: the table may be created, the configuration be corrected.
-        return waits(str(statement.error(error)) if cause is Cause.STATEMENT else str(error))
-    raise error

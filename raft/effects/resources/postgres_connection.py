@@ -1,23 +1,23 @@
 """One connection to a PostgreSQL database: bounded in every wait, and dropped when it can no longer be trusted.
 
-The bounds are the server's, set for the session. They hold when this process is frozen, which is when they
+The bounds are the server's, set in each transaction. They hold when this process is frozen, which is when they
 are needed: a holder that stands still inside its transaction keeps the fence's row from its successor.
+
+No setting or named statement outlives a transaction, so a pooler may give each one a different server connection.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-import msgspec
-import structlog
-
 from ...core.errors import ConfigurationError, Outcome, ResourceUnavailable, StorageFormatUnknown
-from .postgres_errors import CONNECT_REFUSED, sqlstate
+from ...logs import get_logger
+from .postgres_errors import CONNECT_REFUSED, Cause, cause_of, outcome_of, session_survives, sqlstate
 from .postgres_guard_tables import FORMAT as GUARD_FORMAT
 from .postgres_guard_tables import SCHEMA as GUARD_SCHEMA
 from .postgres_guard_tables import TOKEN_MISSING
@@ -30,18 +30,16 @@ from .postgres_tables import (
     SCHEMA_LOCK,
     WRITE_FORMAT,
 )
+from .server_url import is_malformed, malformed
+from .sql_ledger import BatchRefused
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 ANSWER_MARGIN_S = 2.0
 """How much longer than the server's own bound this side waits for an answer: then the server is gone or frozen."""
 
-JSON_TYPES = frozenset({"json", "jsonb"})
-_TEXT_TYPES = (
-    *("json", "jsonb", "numeric", "timestamptz", "timestamp", "date", "time", "timetz", "interval"),
-    *("inet", "cidr", "bit", "varbit"),
-)
-"""Types that travel in PostgreSQL's own writing: a payload is JSON and has no dates, and money in a float is wrong."""
+COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
+"""Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +59,45 @@ class PostgresBounds:
     """Between two statements of a transaction: ``idle_in_transaction_session_timeout``."""
 
 
-class CommitRefused(Exception):
-    """COMMIT found a violation (a deferred constraint). Nothing of the transaction was applied."""
+class Session:
+    """An asyncpg connection that uses only unnamed statements.
+
+    The description of each ledger statement is cached here, so parsing and executing it is one round trip.
+    """
+
+    def __init__(self, driver: Any) -> None:
+        self.driver = driver
+        self._described: dict[str, Any] = {}
+
+    async def prepare(self, sql: str) -> Any:
+        return await self.driver.prepare(sql, name="")
+
+    async def fetch(self, sql: str, *parameters: Any) -> Any:
+        if sql not in self._described:
+            self._described[sql] = await self.prepare(sql)
+        return await self._described[sql].fetch(*parameters)
+
+    async def fetchrow(self, sql: str, *parameters: Any) -> Any:
+        return next(iter(await self.fetch(sql, *parameters)), None)
+
+    async def fetchval(self, sql: str, *parameters: Any) -> Any:
+        return (await self.fetchrow(sql, *parameters))[0]
+
+    async def execute(self, sql: str, *parameters: Any) -> None:
+        await (self.fetch(sql, *parameters) if parameters else self.driver.execute(sql))
+
+    async def apart(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> Exception | None:
+        """Call ``work`` in a savepoint and return its error, if any. An error about the server is raised."""
+        await self.execute("SAVEPOINT apart")
+        try:
+            await work(*arguments)
+        except Exception as error:
+            if cause_of(error) is Cause.SERVER:
+                raise
+            await self.execute("ROLLBACK TO SAVEPOINT apart; RELEASE SAVEPOINT apart")
+            return error
+        await self.execute("RELEASE SAVEPOINT apart")
+        return None
 
 
 class PostgresConnection:
@@ -71,14 +106,13 @@ class PostgresConnection:
     def __init__(self, name: str, url: str, *, schema: str, lanes_ordered: bool, bounds: PostgresBounds) -> None:
         self._name = name
         self._url = url
-        self._schema = schema
+        self._schema = schema.removeprefix("\ufeff")
         self._lanes_ordered = lanes_ordered
         self._bounds = bounds
-        self._connection: Any = None
+        self._session: Session | None = None
+        self._begin = BEGIN
         self.place = _place(url)
         """Where the database is, without the password."""
-        self.opened = 0
-        """Counts connections; what was prepared on an earlier one is gone."""
         self.shortfall = ""
         """Why an acknowledged commit may be lost by this server; empty if it is not."""
         self.seqscan = "on"
@@ -86,35 +120,38 @@ class PostgresConnection:
 
     # -- opening -----------------------------------------------------------------------------------
 
-    async def open(self) -> Any:
+    async def open(self) -> Session:
         """The connection, made if there is none.
 
         Raises :class:`ConfigurationError` for what an operator has to put right, and
         :class:`ResourceUnavailable` for what may be gone the next time.
         """
-        if self._connection is not None and not self._connection.is_closed():
-            return self._connection
+        if self._session is not None and not self._session.driver.is_closed():
+            return self._session
         self.drop()
         connection = await self._connect()
+        self._begin = f"{BEGIN};{self._local_settings(connection)}"
         try:
-            await self._set_up(connection)
             await self._check_server(connection)
             await self._make_tables(connection)
         except BaseException:
             connection.terminate()
             raise
-        self._connection = connection
-        self.opened += 1
-        return connection
+        self._session = Session(connection)
+        return self._session
 
     async def _connect(self) -> Any:
         asyncpg = _library(self._name)
         bounds = self._bounds
+        if is_malformed(self._url):
+            raise malformed(self._name)
         try:
             return await asyncpg.connect(
                 self._url,
                 timeout=bounds.connect_ns / 1e9,
                 command_timeout=bounds.statement_ns / 1e9 + ANSWER_MARGIN_S,
+                statement_cache_size=0,
+                server_settings={"application_name": f"fencepost {self._name}"},
             )
         except asyncpg.PostgresError as error:
             if sqlstate(error) in CONNECT_REFUSED:
@@ -123,17 +160,13 @@ class PostgresConnection:
                     next_step=f"check url or url_env under [resources.{self._name}], and pg_hba.conf",
                 ) from error
             raise self.unavailable(error, "takes no connection") from error
-        except (OSError, TimeoutError, asyncpg.InterfaceError) as error:
+        except (OSError, asyncpg.InterfaceError) as error:
             raise self.unavailable(error, "cannot be reached") from error
-        except ValueError:
-            # The library's words may quote the address, and with it the password.
-            raise ConfigurationError(
-                f"resource {self._name!r}: its url is not one of PostgreSQL",
-                next_step=f"postgresql://user:password@host:5432/database, in url_env of [resources.{self._name}]",
-            ) from None
+        except (ValueError, OverflowError):
+            raise malformed(self._name) from None  # The driver's message may quote the password.
 
-    async def _set_up(self, connection: Any) -> None:
-        """What holds for this session, whatever the server, the database and the role say."""
+    def _local_settings(self, connection: Any) -> str:
+        """SQL that overrides the defaults of the server, database and role until the transaction ends."""
         bounds = self._bounds
         settings = {
             "statement_timeout": bounds.statement_ns // 1_000_000,
@@ -148,35 +181,27 @@ class PostgresConnection:
             "TimeZone": "'UTC'",
             "DateStyle": "'ISO'",
             "IntervalStyle": "'iso_8601'",
-            "application_name": _quoted(f"fencepost {self._name}"),
         }
         if connection.get_server_version() >= (14,):
             # So that a statement of ours ends soon after we have hung up.
             settings["client_connection_check_interval"] = 1000
         # remote_apply is more than `on` and stays; everything less is raised: durable before it answers.
-        statements = [f"SET {name} = {value}" for name, value in settings.items()]
+        statements = [f"SET LOCAL {name} = {value}" for name, value in settings.items()]
         statements.append(
-            "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') "
+            "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') "
             "NOT IN ('on', 'remote_apply')"
         )
-        with self._opening():
-            await connection.execute(";".join(statements))
-            for kind in _TEXT_TYPES:
-                decode = _as_json if kind in JSON_TYPES else str
-                await connection.set_type_codec(kind, schema="pg_catalog", encoder=str, decoder=decode, format="text")
-
-    async def settle(self) -> None:
-        """End what a request outside of a transaction may have left open."""
-        with self._opening():
-            await self._connection.execute("SELECT 1")
+        return ";".join(statements)
 
     async def _check_server(self, connection: Any) -> None:
         with self._opening():
+            await connection.execute("BEGIN")
             row = await connection.fetchrow(
                 "SELECT pg_is_in_recovery() AS standby, current_setting('fsync') AS fsync, "
                 "current_setting('full_page_writes') AS full_page_writes, "
                 "current_setting('enable_seqscan') AS enable_seqscan"
             )
+            await connection.execute("ROLLBACK")
         if row["standby"]:
             raise ResourceUnavailable(
                 f"resource {self._name!r}: {self.place} is a standby and takes no writes",
@@ -233,7 +258,7 @@ class PostgresConnection:
 
     @contextlib.asynccontextmanager
     async def _short_transaction(self, connection: Any) -> AsyncIterator[None]:
-        await connection.execute(BEGIN)
+        await connection.execute(self._begin)
         yield
         await connection.execute("COMMIT")
 
@@ -255,11 +280,12 @@ class PostgresConnection:
     # -- using -------------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
-    async def transaction(self) -> AsyncIterator[Any]:
+    async def transaction(self, *, of_batch: bool = False) -> AsyncIterator[Session]:
         """``BEGIN`` … ``COMMIT``; rolled back on any error.
 
         Raises :class:`ResourceUnavailable`, with outcome ``retry`` where certainly nothing was
-        applied and ``unknown`` where the commit itself failed, and :class:`CommitRefused`.
+        applied and ``unknown`` where the commit itself failed. With ``of_batch``, an error that a command
+        may have caused raises :class:`BatchRefused`.
         """
         asyncpg = _library(self._name)
         connection = await self.open()
@@ -271,44 +297,28 @@ class PostgresConnection:
             OSError,
             TimeoutError,
         )
+        committing = False
         try:
-            await connection.execute(BEGIN)
+            await connection.execute(self._begin)
             yield connection
+            committing = True
+            await connection.execute(COMMIT)
         except broken as error:
-            # Nothing is committed before COMMIT is sent. The server undoes the rest when it finds us gone; what was
-            # prepared here goes too, which is what an altered table needs.
+            definite = session_survives(error)
+            # Classes 22 and 54 outside an effect: an id or lane that the ledger's encoding or index cannot hold.
+            by_command = committing or sqlstate(error)[:2] in ("22", "54")
+            if of_batch and definite and by_command and cause_of(error) is not Cause.SERVER:
+                await self._abandon(connection)
+                raise BatchRefused(outcome_of(error, str(error))) from error
             self.drop()
-            raise self.unavailable(error, "fails") from error
+            outcome = Outcome.UNKNOWN if committing and not definite else Outcome.RETRY
+            raise self.unavailable(error, "failed to commit" if committing else "fails", outcome=outcome) from error
         except (asyncio.CancelledError, GeneratorExit):
             self.drop()
             raise
         except BaseException:
             await self._abandon(connection)
             raise
-        await self._commit(connection, broken)
-
-    async def _commit(self, connection: Any, broken: tuple[type[Exception], ...]) -> None:
-        try:
-            answer = await connection.execute("COMMIT")
-        except broken as error:
-            if sqlstate(error)[:2] == "23":
-                raise CommitRefused(str(error)) from error
-            self.drop()
-            # A definite answer of the server names what it did not do. No answer: it may be in.
-            definite = sqlstate(error) in ("40001", "40P01", "57014", "55P03")
-            outcome = Outcome.RETRY if definite else Outcome.UNKNOWN
-            raise self.unavailable(error, "failed to commit", outcome=outcome) from error
-        except BaseException:
-            self.drop()
-            raise
-        if answer != "COMMIT":
-            # A transaction that had failed before ends in ROLLBACK, and the server calls that no error.
-            self.drop()
-            raise self.unavailable(None, f"answered COMMIT with {answer}")
-
-    async def reading(self) -> Any:
-        """The connection, for a single read."""
-        return await self.open()
 
     async def _abandon(self, connection: Any) -> None:
         """Roll back; a connection on which not even that works is dropped."""
@@ -333,18 +343,15 @@ class PostgresConnection:
         )
 
     def drop(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.terminate()
+        session, self._session = self._session, None
+        if session is not None:
+            session.driver.terminate()
 
     async def close(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is None:
-            return
-        try:
-            await connection.close(timeout=1)
-        except Exception:
-            connection.terminate()
+        if self._session is not None:
+            with contextlib.suppress(Exception):
+                await self._session.driver.close(timeout=1)
+        self.drop()
 
 
 def _library(name: str) -> Any:
@@ -354,7 +361,7 @@ def _library(name: str) -> Any:
     except ImportError as error:
         raise ConfigurationError(
             f"resource {name!r} is of kind postgres, and asyncpg is not installed",
-            next_step="pip install 'fencepost[postgres]'",
+            next_step="pip install asyncpg",
         ) from error
     return asyncpg
 
@@ -366,12 +373,3 @@ def _place(url: str) -> str:
     except ValueError:
         return "the database"
     return f"{where}{parts.path}" if where or parts.path else "the database"
-
-
-def _as_json(text: str) -> msgspec.Raw:
-    """Left as it is, and put into a result as it is: a number in it is not squeezed through a float."""
-    return msgspec.Raw(text.encode())
-
-
-def _quoted(text: str) -> str:
-    return "'" + text.replace("'", "''") + "'"

@@ -15,9 +15,8 @@ import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any
 
-import structlog
-
 from ...core.errors import ConfigurationError
+from ...logs import get_logger
 from ..modes import OFF, FenceMode, ModeReport, check_step
 from .postgres_effect import Statement
 from .postgres_errors import Cause, cause_of, sqlstate
@@ -44,7 +43,7 @@ PATIENCE_MS = 500
 takes to look for a deadlock, so no foreign transaction is ended for it."""
 _NAME_BYTES_MAX = 63
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 class Guard:
@@ -74,7 +73,7 @@ class Guard:
         await self._look(connection, mode, frozenset(row["tables"]))
         return self.seen
 
-    async def claimed(self, connection: Any, opened: int, statements: Iterable[Statement]) -> None:
+    async def claimed(self, connection: Any, statements: Iterable[Statement]) -> None:
         """In a claim's transaction, past the fence: put back the guards that are missing. Whoever has made a table anew
         has lost its guard with it. What cannot be had now is told as unguarded, and holds up no claim."""
         report = await self.read(connection)
@@ -82,12 +81,11 @@ class Guard:
             return
         await connection.execute(FOLD, self._resource)
         await connection.execute(f"SET LOCAL lock_timeout = {PATIENCE_MS}")
-        await self._stand(connection, report.mode, self._tables | await _planned(connection, opened, statements))
+        await self._stand(connection, report.mode, self._tables | await _planned(connection, statements))
 
     async def step(
         self,
         connection: Any,
-        opened: int,
         statements: Iterable[Statement],
         wanted: FenceMode,
         quiet_ns: int,
@@ -100,7 +98,7 @@ class Guard:
             found = (await self.read(connection)).mode
             # Before anybody is made to wait, and again when all who wrote without a token have committed.
             check_step(self._resource, self.seen, wanted, quiet_ns, time_ns())
-            tables = self._tables | await _planned(connection, opened, statements)
+            tables = self._tables | await _planned(connection, statements)
             await self._stand(connection, wanted, tables, strictly=True)
             await self._count(connection)
             now_ns = time_ns()
@@ -154,7 +152,7 @@ class Guard:
         for row in await connection.fetch(READ_TABLES, sorted(tables), name):
             if not row["guardable"] or row["guarded"]:
                 continue
-            error = await _apart(connection, _trigger(row["name"], name, self._resource, mode))
+            error = await connection.apart(connection.execute, _trigger(row["name"], name, self._resource, mode))
             if error is None:
                 continue
             if strictly and sqlstate(error) != "42501":
@@ -174,13 +172,12 @@ class Guard:
         )
 
 
-async def _planned(connection: Any, opened: int, statements: Iterable[Statement]) -> frozenset[str]:
+async def _planned(connection: Any, statements: Iterable[Statement]) -> frozenset[str]:
     """The tables that the statements write to themselves. What the server cannot plan yet shows when it is run."""
     found: set[tuple[str, str]] = set()
     for statement in statements:
         await connection.execute("SAVEPOINT plan")
         try:
-            await statement.prepare(connection, opened)
             found |= await statement.targets(connection)
         except Exception as error:
             if cause_of(error) is Cause.SERVER:
@@ -189,20 +186,6 @@ async def _planned(connection: Any, opened: int, statements: Iterable[Statement]
         await connection.execute("ROLLBACK TO SAVEPOINT plan; RELEASE SAVEPOINT plan")
     schemas, names = [schema for schema, _ in found], [name for _, name in found]
     return frozenset(row["name"] for row in await connection.fetch(QUOTE, schemas, names))
-
-
-async def _apart(connection: Any, sql: str) -> Exception | None:
-    """Run it by itself. The error, where it fails alone."""
-    await connection.execute("SAVEPOINT guard")
-    try:
-        await connection.execute(sql)
-    except Exception as error:
-        if cause_of(error) is Cause.SERVER:
-            raise
-        await connection.execute("ROLLBACK TO SAVEPOINT guard; RELEASE SAVEPOINT guard")
-        return error
-    await connection.execute("RELEASE SAVEPOINT guard")
-    return None
 
 
 def _trigger_name(resource: str, mode: FenceMode) -> str:

@@ -36,7 +36,6 @@ class Runs:
         self._sql = _numbering(numbered)
         """Empty if it cannot be sent so."""
         self._prepared: Any = None
-        self._prepared_on = 0
         self._names: tuple[str, ...] = ()
         self._length = RUN_LENGTH_FIRST
         self._clock_s = clock_s
@@ -46,12 +45,14 @@ class Runs:
         """How many attempts a run may have; 1 if each has to go alone."""
         return self._length if self._sql else 1
 
-    async def prepare(self, connection: Any, opened: int) -> None:
+    def forget(self) -> None:
+        self._prepared = None
+
+    async def prepare(self, connection: Any) -> None:
         """Let the server parse it, if it has not on this connection. Raises its errors; one that will come again
         is raised once only."""
-        if self._prepared is not None and self._prepared_on == opened:
+        if self._prepared is not None:
             return
-        self._prepared = None
         try:
             prepared = await connection.prepare(self._sql)
         except Exception as error:
@@ -59,7 +60,7 @@ class Runs:
                 self._sql = ""  # A rule on the table, say, which leaves no rows to return.
             raise
         self._names = tuple(each.name for each in prepared.get_attributes()[:-1])
-        self._prepared, self._prepared_on = prepared, opened
+        self._prepared = prepared
 
     async def send(self, values: Sequence[Sequence[Any]]) -> list[list[dict[str, Any]]]:
         """Run once for each set of values, in order. The rows of each; empty dictionaries where the statement itself
@@ -104,6 +105,8 @@ def size_of(values: Sequence[Any]) -> int:
             size += 8 + (len(value) if value.isascii() else 4 * len(value))
         elif isinstance(value, bytes):
             size += 8 + len(value)
+        elif isinstance(value, list | tuple):
+            size += size_of(value)
         else:
             size += 24
     return size

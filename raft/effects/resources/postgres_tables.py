@@ -1,7 +1,7 @@
 """The tables that a PostgreSQL resource keeps beside the data it protects, in a schema of their own.
 
 They live in the same database as the effects, because fence, dedupe and effect must be one transaction
-(concepts: The fencing token), and they must never be dropped or restored apart from it.
+(docs/guarantees.md), and they must never be dropped or restored apart from it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from .postgres_guard_tables import PASS
 
 
 class Dedupe(StrEnum):
-    """How a repeated operation is recognised (docs/resources.md)."""
+    """How a repeated operation is recognised (docs/resources/postgres.md)."""
 
     TABLE = "table"
     """A row an operation, kept for ever."""
@@ -104,18 +104,25 @@ REFUSALS_KEPT = 10_000
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
 # The ledger grows faster than the server counts its rows. What it plans for a ledger that it takes for small reads the
-# whole of it, in every batch, until it has been analyzed; and a plan is kept. So from the lock on no plan of ours may
+# whole of it, in every batch, until it has been analyzed. So from the lock on no plan of ours may
 # read a table through, until the look-up gives the session's own setting back to the effects that come after it.
 ONLY_BY_INDEX = "set_config('enable_seqscan', 'off', true)"
 
+READ_NEWEST = "SELECT accepted FROM fencepost.operations WHERE resource = $1 ORDER BY accepted DESC LIMIT 1"
+_NEWEST = f"coalesce(({READ_NEWEST}), 0) AS newest"
 READ_FENCE = "SELECT cluster, incarnation, term, holder FROM fencepost.fence WHERE resource = $1"
-LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {PASS}, {ONLY_BY_INDEX}
+LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
 """Always with the pass: another resource of this database may guard the same tables, unknown here."""
 LOCK_FIRST_FENCE = "SELECT pg_advisory_xact_lock(hashtextextended('fencepost ' || $1::text, 0))"
 FIRST_FENCE = f"""INSERT INTO fencepost.fence (resource, cluster, incarnation, term, holder)
     VALUES ($1, $2, $3, $4, $5) RETURNING {PASS}"""
 RAISE_FENCE = "UPDATE fencepost.fence SET incarnation = $2, term = $3, holder = $4 WHERE resource = $1"
+RELEASE = """WITH operations AS (DELETE FROM fencepost.operations WHERE resource = $1),
+        lanes AS (DELETE FROM fencepost.lanes WHERE resource = $1),
+        claims AS (DELETE FROM fencepost.claims WHERE resource = $1),
+        refusals AS (DELETE FROM fencepost.refusals WHERE resource = $1)
+    UPDATE fencepost.fence SET cluster = $2, incarnation = $3, term = $4, holder = $5 WHERE resource = $1"""
 WRITE_CLAIM = """INSERT INTO fencepost.claims (resource, incarnation, term, holder, accepted_before, claimed_ns)
     VALUES ($1, $2, $3, $4, (SELECT coalesce(max(accepted), 0) FROM fencepost.operations WHERE resource = $1), $5)"""
 
@@ -125,9 +132,9 @@ _FOUND = """SELECT operation_id, digest, result, resource FROM fencepost.operati
 all of them in it."""
 READ_OPERATIONS = f"""SELECT operation_id, digest, result FROM ({_FOUND}) AS found WHERE resource = $2
     UNION ALL SELECT NULL, NULL, NULL WHERE set_config('enable_seqscan', $3, true) IS NULL"""
-QUERY = """SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, operations.digest, operations.result,
+QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, operations.digest, operations.result,
         coalesce(lanes.forgotten_incarnation, 0) AS forgotten_incarnation,
-        coalesce(lanes.forgotten_index, 0) AS forgotten_index
+        coalesce(lanes.forgotten_index, 0) AS forgotten_index, {_NEWEST}
     FROM fencepost.fence
         LEFT JOIN fencepost.operations ON operations.resource = fence.resource AND operations.operation_id = $2
         LEFT JOIN fencepost.lanes ON lanes.resource = fence.resource AND lanes.lane = $3
@@ -144,7 +151,6 @@ WRITE_OPERATIONS = """INSERT INTO fencepost.operations
 
 READ_OLDEST = """SELECT accepted, incarnation = $2 AND (lane = '' OR $5) AS ours, log_index FROM fencepost.operations
     WHERE resource = $1 AND accepted > $3 ORDER BY accepted LIMIT $4"""
-READ_NEWEST = "SELECT coalesce(max(accepted), 0) FROM fencepost.operations WHERE resource = $1"
 DELETE_OPERATIONS = "DELETE FROM fencepost.operations WHERE resource = $1 AND accepted = ANY($2::bigint[])"
 
 READ_KNOWN = f"""SELECT operation_id, digest, result, NULL AS lane, 0, 0, 0, 0 FROM ({_FOUND}) AS found

@@ -18,18 +18,18 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
-import structlog
-
 from ...core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...core.token import FencingToken
-from ...ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...logs import get_logger
+from ...ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
 from ..modes import FenceMode, ModeReport, check_step
-from .asking import UNTOLD, answer, still_holds
-from .ledger import StoredFence, check_fence, check_kept
-from .outcomes import BEHIND, Known
-from .pruning import Sifted
-from .sqlite_batch import Again, Batch
-from .sqlite_connection import CommitRefused, SqliteConnection
+from ..release import check_release
+from .asking import UNTOLD, answer
+from .ledger import StoredFence, check_fence
+from .outcomes import Known
+from .sql_ledger import Again, BatchRefused, Claim, OneByOne, refusable
+from .sqlite_batch import Batch
+from .sqlite_connection import SqliteConnection
 from .sqlite_effect import SqliteEffect, Statement, check_all
 from .sqlite_guard import Guard
 from .sqlite_records import delete_operations, write_operations, write_refusal
@@ -38,6 +38,7 @@ from .sqlite_tables import (
     READ_LANES,
     READ_OPERATION,
     READ_OPERATIONS,
+    RELEASE,
     WRITE_CLAIM,
     WRITE_FENCE,
     WRITE_LANE,
@@ -47,7 +48,7 @@ __all__ = ["SqliteEffect", "SqliteResource"]
 
 T = TypeVar("T")
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 class SqliteResource:
@@ -66,7 +67,6 @@ class SqliteResource:
     """
 
     kind: ClassVar[str] = "sqlite"
-    absence_is_final: ClassVar[bool] = True
     dedupes_by_place: ClassVar[bool] = False
     refusal_tells: ClassVar[bool] = True
 
@@ -78,6 +78,7 @@ class SqliteResource:
         *,
         cluster_id: str,
         schema: str = "",
+        foreign_keys: bool = False,
         batch_limit: int = 512,
         busy_timeout_ms: int = 2_000,
         pause: Callable[[float], None] = time.sleep,
@@ -86,25 +87,35 @@ class SqliteResource:
         if not cluster_id:
             raise ConfigurationError(f"resource {name!r} has no cluster id to fence by")
         self.name = name
-        self.guarantee = Guarantee.FENCED
         self.effects = frozenset(effects)
         self.batch_limit = batch_limit
         self.concurrency = 1  # SQLite has one writer; side by side they would only wait for it.
         self._cluster_id = cluster_id
         self._effects = dict(effects)
         self._statements = {effect: Statement(name, effect, definition.sql) for effect, definition in effects.items()}
-        self._connection = SqliteConnection(name, Path(path).absolute(), schema=schema, busy_timeout_ms=busy_timeout_ms)
+        self._connection = SqliteConnection(
+            name, Path(path).absolute(), schema=schema, busy_timeout_ms=busy_timeout_ms, foreign_keys=foreign_keys
+        )
         self._pause = pause
         self._time_ns = time_ns
         self._claimed_generation = 0
-        self._claimed: FencingToken | None = None
-        self._holder = ""
-        """Who has claimed it."""
-        self._pruned = 0
-        """Up to where, in the order of acceptance, nothing is left that may go; since the last claim."""
+        self._claimed = Claim(name, cluster_id)
         self._guard = Guard(name)
         # One thread of its own: sqlite3 blocks, and must block neither a loop nor the default pool.
         self._thread: ThreadPoolExecutor | None = None
+
+    @property
+    def guarantee(self) -> Guarantee:
+        return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
+
+    @property
+    def guarantee_reason(self) -> str:
+        """Why it is not ``fenced``; empty if it is."""
+        return self._connection.shortfall
+
+    @property
+    def absence_is_final(self) -> bool:
+        return self.guarantee is Guarantee.FENCED
 
     # -- the port: a thin asyncio shell ---------------------------------------------------------------
 
@@ -129,7 +140,15 @@ class SqliteResource:
         return await self._call(lambda: self._execute(token, holder, attempts))
 
     async def fence(self) -> Fence | None:
-        return await self._call(self._read_fence)
+        stored = await self._call(self._read_fence)
+        return None if stored is None else Fence(stored.token, stored.holder)
+
+    async def foreign_fence(self) -> StoredFence | None:
+        stored = await self._call(self._read_fence)
+        return None if stored is None or stored.cluster == self._cluster_id else stored
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        return await self._call(lambda: self._release(token, holder, owner))
 
     async def query(self, attempt: Attempt) -> Answered:
         return await self._call(lambda: self._query(attempt))
@@ -170,37 +189,34 @@ class SqliteResource:
         connection = self._connection.open(create=self._connection.generation == 0)
         return check_all(connection, self._statements.values())
 
-    def _read_fence(self) -> Fence | None:
+    def _read_fence(self) -> StoredFence | None:
         with self._connection.snapshot() as connection:
-            stored = self._stored_fence(connection)
-        return None if stored is None else Fence(stored.token, stored.holder)
+            return self._stored_fence(connection)[0]
+
+    def _release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        with self._connection.transaction() as connection:
+            stored, newest = self._stored_fence(connection)
+            if not check_release(self.name, stored, self._cluster_id, owner):
+                return False
+            for statement in RELEASE:
+                connection.execute(statement, (self.name,))
+            self._pass_fence(connection, None, token, holder)
+        self._claimed.made(token, holder, newest)
+        return True
 
     def _query(self, attempt: Attempt) -> Answered:
         with self._connection.snapshot() as connection:
             self._check_claimed()
-            stored = self._stored_fence(connection)
+            claimed = self._claimed.held(*self._stored_fence(connection))
             known = self._known(connection, [attempt]).get(attempt.operation_id)
-        claimed = self._claimed
-        if claimed is None or not still_holds(self.name, stored, self._cluster_id, claimed, self._holder):
-            return UNTOLD
-        return answer(attempt, known, claimed)
+        return UNTOLD if claimed is None else answer(attempt, known, claimed)
 
     def _forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        sifted = Sifted([], self._pruned, False)
-        with self._refusable() as refusal, self._connection.transaction() as connection:
-            self._check_claimed()
-            stored = self._stored_fence(connection)
-            check_kept(self.name, stored, self._claimed)
-            try:
-                self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                refusal.append(error)
-                self._record_refusal(connection, error, token, holder, stored, [])
-            else:
-                sifted = delete_operations(
-                    connection, self.name, token.incarnation, below=below, begin=self._pruned, limit=limit
-                )
-        self._pruned = sifted.begin
+        with self._fenced(token, holder) as (connection, _, _):
+            sifted = delete_operations(
+                connection, self.name, token.incarnation, below=below, begin=self._claimed.pruned, limit=limit
+            )
+        self._claimed.pruned = sifted.begin
         return sifted.more
 
     def _tables(self) -> frozenset[str]:
@@ -212,60 +228,43 @@ class SqliteResource:
             return self._guard.report(connection, self._tables())
 
     def _set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
-        with self._refusable() as refusal, self._connection.transaction() as connection:
-            self._check_claimed()
-            stored = self._stored_fence(connection)
-            try:
-                self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                refusal.append(error)
-                self._record_refusal(connection, error, token, holder, stored, [])
-            else:
-                now_ns = self._time_ns()
-                if check_step(self.name, self._guard.read(connection), mode, quiet_ns, now_ns):
-                    self._guard.set(connection, mode, now_ns)
-                    self._guard.stand(connection, self._tables())
+        with self._fenced(token, holder) as (connection, _, _):
+            now_ns = self._time_ns()
+            if check_step(self.name, self._guard.read(connection), mode, quiet_ns, now_ns):
+                self._guard.set(connection, mode, now_ns)
+                self._guard.stand(connection, self._tables())
         report = self._read_mode()
         _log.info("fence mode", resource=self.name, mode=report.mode.value, guarded=report.guarded)
         return report
 
-    def _stored_fence(self, connection: sqlite3.Connection) -> StoredFence | None:
+    def _stored_fence(self, connection: sqlite3.Connection) -> tuple[StoredFence | None, int]:
+        """The fence, and the sequence number of the file's newest operation."""
         row = connection.execute(READ_FENCE, (self.name,)).fetchone()
         if row is None:
-            return None
-        cluster, incarnation, term, holder = row
-        return StoredFence(self.name, cluster, FencingToken(incarnation, term), holder)
+            return None, 0
+        cluster, incarnation, term, holder, newest = row
+        return StoredFence(self.name, cluster, FencingToken(incarnation, term), holder), newest
 
     def _claim(self, token: FencingToken, holder: str) -> Fence | None:
-        with self._refusable() as refusal, self._connection.transaction() as connection:
-            stored = self._stored_fence(connection)
-            try:
-                self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                refusal.append(error)
-                self._record_refusal(connection, error, token, holder, stored, [])
-            else:
-                # Whoever has made a table anew has lost its guards with it.
-                self._guard.forget()
-                if self._guard.enter(connection, self._tables()):
-                    self._guard.leave(connection)
+        with self._fenced(token, holder, claiming=True) as (connection, stored, newest):
+            # A table that was recreated has lost its guards.
+            self._guard.forget()
+            if self._guard.enter(connection, self._tables()):
+                self._guard.leave(connection)
         self._claimed_generation = self._connection.generation
-        self._claimed, self._holder = token, holder
-        self._pruned = 0
+        self._claimed.made(token, holder, newest)
         return None if stored is None else Fence(stored.token, stored.holder)
 
     def _execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         self._think(attempts)
         try:
-            return self._transact(token, holder, Batch(attempts, self._statements, careful=False))
-        except Again:
-            pass
-        except CommitRefused:
-            return self._execute_singly(token, holder, attempts)
-        try:
-            return self._settle(token, holder, Batch(attempts, self._statements, careful=True))
-        except CommitRefused:
-            return self._execute_singly(token, holder, attempts)
+            return self._settle(token, holder, attempts)
+        except BatchRefused:
+            singly = OneByOne(attempts)
+        for attempt in singly:
+            with singly.deciding():
+                singly.outcomes += self._settle(token, holder, [attempt])
+        return singly.outcomes
 
     def _think(self, attempts: Sequence[Attempt]) -> None:
         """The declared pause, before the transaction: a frozen holder must not hold the write lock."""
@@ -274,83 +273,50 @@ class SqliteResource:
         if pause_ns:
             self._pause(pause_ns / 1e9)
 
-    def _settle(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
-        """Rounds until one commits. Each that does not has decided at least one attempt for good."""
+    def _settle(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        """Repeat the transaction until it commits. Each careful round that does not has decided an attempt."""
+        batch = Batch(attempts, self._statements, careful=False)
         while True:
             try:
                 return self._transact(token, holder, batch)
             except Again:
-                continue
-
-    def _execute_singly(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        """A transaction each: a deferred constraint speaks up only at COMMIT, and does not say for whom."""
-        outcomes: list[AttemptOutcome] = []
-        blocked: set[str] = set()
-        for position, attempt in enumerate(attempts):
-            if attempt.lane and attempt.lane in blocked:
-                outcomes.append(BEHIND)
-                continue
-            try:
-                (outcome,) = self._settle(token, holder, Batch([attempt], self._statements, careful=True))
-            except CommitRefused as error:
-                outcome = AttemptOutcome(AttemptStatus.FAILED, b"", str(error), False)
-            except (FenceError, ResourceUnavailable) as error:
-                if not position:
-                    raise
-                # Earlier ones are decided and must be told of; the next batch will hear the error.
-                # One whose commit failed half-way may be in: UNKNOWN until the ledger is asked again.
-                unknown = error.outcome is Outcome.UNKNOWN
-                status = AttemptStatus.UNKNOWN if unknown else AttemptStatus.NOT_ATTEMPTED
-                outcomes.append(AttemptOutcome(status, b"", error.message, False))
-                rest = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", error.message, False)
-                return outcomes + [rest] * (len(attempts) - position - 1)
-            outcomes.append(outcome)
-            if outcome.status is not AttemptStatus.SUCCEEDED:
-                blocked.add(attempt.lane)
-        return outcomes
+                batch.careful = True
 
     def _transact(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
-        """One transaction over the batch. Raises :class:`Again` if it must be run once more."""
+        """One transaction over the batch. Raises :class:`Again` if it must be repeated."""
         try:
-            return self._transact_once(token, holder, batch)
-        except BaseException:
-            self._guard.forget()
-            raise
-
-    def _transact_once(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
-        with self._refusable() as refusal, self._connection.transaction() as connection:
-            self._check_claimed()
-            stored = self._stored_fence(connection)
-            # The file may be the same and hold an old copy: a restore writes into the one that is there.
-            check_kept(self.name, stored, self._claimed)
-            try:
-                self._pass_fence(connection, stored, token, holder)
-            except FenceError as error:
-                # Nothing was written so far: what commits now is the record of the refusal alone.
-                refusal.append(error)
-                operations = [attempt.operation_id for attempt in batch.attempts]
-                self._record_refusal(connection, error, token, holder, stored, operations)
-            else:
+            with self._fenced(token, holder, batch.attempts) as (connection, _, newest):
                 known = self._known(connection, batch.attempts)
                 passes = self._guard.enter(connection, self._tables())
                 batch.run(connection, token, known, self._lane_marks(connection, batch.attempts))
                 if passes:
                     self._guard.leave(connection)
                 self._record(connection, token, holder, batch)
+        except BaseException:
+            self._guard.forget()
+            raise
+        self._claimed.newest = newest + len(batch.applied)  # Each new rowid is the largest plus one.
         return batch.outcomes
 
-    @staticmethod
     @contextlib.contextmanager
-    def _refusable() -> Iterator[list[FenceError]]:
-        """Raises the refusal put into the list, once its record is committed, or cannot be."""
-        refusal: list[FenceError] = []
-        try:
-            yield refusal
-        except (ResourceUnavailable, CommitRefused):
-            if not refusal:
-                raise
-        if refusal:
-            raise refusal[0]
+    def _fenced(
+        self, token: FencingToken, holder: str, attempts: Sequence[Attempt] = (), *, claiming: bool = False
+    ) -> Iterator[tuple[sqlite3.Connection, StoredFence | None, int]]:
+        """A transaction that has passed the fence, with the fence and the newest operation that it found."""
+        with refusable(self.name, token, len(attempts)) as refusal, self._connection.transaction() as connection:
+            if not claiming:
+                self._check_claimed()
+            stored, newest = self._stored_fence(connection)
+            self._claimed.check(stored, newest, claiming=claiming)
+            try:
+                self._pass_fence(connection, stored, token, holder)
+            except FenceError as error:
+                refusal.append(error)
+                if stored is not None and stored.cluster == self._cluster_id:
+                    operations = [attempt.operation_id for attempt in attempts]
+                    write_refusal(connection, stored, token, holder, operations, error.code, self._time_ns())
+            else:
+                yield connection, stored, newest
 
     def _check_claimed(self) -> None:
         """A file that took the place of the one in use must be claimed again first (rule 5)."""
@@ -389,20 +355,3 @@ class SqliteResource:
     def _record(self, connection: sqlite3.Connection, token: FencingToken, holder: str, batch: Batch) -> None:
         write_operations(connection, self.name, token, holder, batch.applied, self._time_ns())
         connection.executemany(WRITE_LANE, [(self.name, lane, *place) for lane, place in batch.lanes.items()])
-
-    def _record_refusal(
-        self,
-        connection: sqlite3.Connection,
-        error: FenceError,
-        token: FencingToken,
-        holder: str,
-        stored: StoredFence | None,
-        operations: list[str],
-    ) -> None:
-        """Keep the proof where the fence is. The refusal stands even if this cannot be written."""
-        _log.warning(
-            "refused at the fence", resource=self.name, code=error.code, token=str(token), operations=len(operations)
-        )
-        if stored is None or stored.cluster != self._cluster_id:
-            return  # Another cluster's ledger is not ours to write into.
-        write_refusal(connection, stored, token, holder, operations, error.code, self._time_ns())

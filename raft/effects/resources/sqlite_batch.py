@@ -9,8 +9,10 @@ from ...core.errors import ConfigurationError
 from ...core.token import FencingToken
 from ...ports import Attempt, AttemptOutcome, AttemptStatus
 from .outcomes import BEHIND, Known, failed, replay, succeeded, superseded, unknown_effect, waits
+from .sql_ledger import Again
+from .sql_values import NotBindable
 from .sqlite_connection import primary_code
-from .sqlite_effect import NotBindable, Statement, TableMissing
+from .sqlite_effect import Statement, TableMissing
 
 _DEFINITE = (
     sqlite3.IntegrityError,  # A constraint.
@@ -19,14 +21,11 @@ _DEFINITE = (
     sqlite3.InterfaceError,
     sqlite3.NotSupportedError,
     OverflowError,
+    MemoryError,
     UnicodeError,
     NotBindable,
 )
 """This attempt failed by itself, and would fail again."""
-
-
-class Again(Exception):
-    """Roll back and run the batch once more: carefully, or with one more attempt decided."""
 
 
 class Batch:
@@ -101,13 +100,14 @@ class Batch:
         if not self.careful:
             try:
                 return succeeded(statement.run(connection, parameters))
-            except (sqlite3.Error, OverflowError, UnicodeError, NotBindable) as error:
+            except (sqlite3.Error, OverflowError, MemoryError, UnicodeError, NotBindable) as error:
                 raise Again from error
         connection.execute("SAVEPOINT attempt")
         try:
             result = statement.run(connection, parameters)
         except sqlite3.OperationalError as error:
-            if primary_code(error) != sqlite3.SQLITE_ERROR:
+            # 0: the sqlite3 module could not decode a returned string.
+            if primary_code(error) not in (0, sqlite3.SQLITE_ERROR):
                 raise  # Locked, full, broken: about the file.
             self._undo(connection, position, failed(error))
             return self._why(connection, statement, error)

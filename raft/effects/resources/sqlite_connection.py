@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sqlite3
 import time
 from collections.abc import Iterator
@@ -14,20 +15,28 @@ from pathlib import Path
 from urllib.parse import quote
 
 from ...core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable, StorageFormatUnknown
+from ...logs import get_logger
+from .outcomes import failed
+from .sql_ledger import BatchRefused
 from .sqlite_guard import FORMAT as GUARD_FORMAT
 from .sqlite_guard import MESSAGE as GUARD_MESSAGE
 from .sqlite_guard import SCHEMA as GUARD_SCHEMA
 from .sqlite_tables import READ_FORMAT, SCHEMA, SCHEMA_VERSION, WRITE_FORMAT
 
+_log = get_logger(__name__)
 
-class CommitRefused(Exception):
-    """COMMIT found a violation (a deferred constraint). Nothing of the transaction was applied."""
+MOUNTS = Path("/proc/self/mounts")
+_NETWORK = re.compile(
+    r"nfs\d?|cifs|smb3|smbfs|ceph|lustre|afs|fuse\.(sshfs|glusterfs|ceph.*|s3fs|gcsfuse|rclone|juicefs)"
+)
+_UNENFORCED_KEYS = """SELECT DISTINCT name FROM sqlite_master, pragma_foreign_key_list(name)
+    WHERE type = 'table' AND NOT (SELECT foreign_keys FROM pragma_foreign_keys)"""
 
 
 class SqliteConnection:
     """``transaction`` is the way in: one ``BEGIN IMMEDIATE``, on the file that the path names now."""
 
-    def __init__(self, name: str, path: Path, *, schema: str, busy_timeout_ms: int) -> None:
+    def __init__(self, name: str, path: Path, *, schema: str, busy_timeout_ms: int, foreign_keys: bool = False) -> None:
         self._name = name
         self._path = path
         self._schema = schema
@@ -35,6 +44,9 @@ class SqliteConnection:
         self._connection: sqlite3.Connection | None = None
         self._file: tuple[int, int] | None = None
         """Device and inode of the file that was opened; kept after the connection is dropped."""
+        self._foreign_keys = foreign_keys
+        self.shortfall = ""
+        """Why the file may lose a commit or let two writers in; empty if it does not."""
         self.generation = 0
         """Counts the files this resource has been opened on. A new one must be claimed before use."""
 
@@ -73,8 +85,10 @@ class SqliteConnection:
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
         try:
-            # FULL: an acknowledged effect survives a power cut, and so does a fence.
             connection.execute("PRAGMA synchronous=FULL")
+            connection.execute("PRAGMA fullfsync=ON")  # On macOS, fsync leaves data in the drive's cache.
+            if self._foreign_keys:
+                connection.execute("PRAGMA foreign_keys=ON")
             self._write_ahead(connection)
             connection.execute("BEGIN IMMEDIATE")
             with _rolled_back_on_error(connection):
@@ -83,6 +97,9 @@ class SqliteConnection:
                     connection.execute(statement)
                 connection.execute(WRITE_FORMAT, (SCHEMA_VERSION,))
                 connection.execute("COMMIT")
+            if self._schema:
+                self._run_schema(connection)
+            self._check_settings(connection)
         except sqlite3.DatabaseError as error:
             if primary_code(error) == sqlite3.SQLITE_NOTADB:
                 raise ConfigurationError(
@@ -90,8 +107,28 @@ class SqliteConnection:
                     next_step=f"check path under [resources.{self._name}]; nothing was written to it",
                 ) from error
             raise self.unavailable(error, "cannot be prepared", outcome=Outcome.RETRY) from error
-        if self._schema:
-            self._run_schema(connection)
+
+    def _check_settings(self, connection: sqlite3.Connection) -> None:
+        """Check what is in force: SQLite may decline WAL without an error, and the schema may set pragmas."""
+        (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
+        # A commit must survive a power cut. With a rollback journal that takes a directory sync as well.
+        connection.execute(f"PRAGMA synchronous={'FULL' if mode == 'wal' else 'EXTRA'}")
+        system = _file_system(self._path)
+        if _NETWORK.fullmatch(system):
+            self.shortfall = (
+                f"the file is on a network file system ({system}): SQLite's WAL and locks do not work across hosts, "
+                "and nodes on different hosts can corrupt it"
+            )
+        elif mode in ("off", "memory"):
+            self.shortfall = f"journal_mode is {mode}: a crash during a transaction can corrupt the file"
+        else:
+            self.shortfall = ""
+        if self.shortfall:
+            _log.warning("not durable", resource=self._name, reason=self.shortfall)
+        elif mode != "wal":
+            _log.warning("not in WAL mode: readers block commits", resource=self._name, journal_mode=mode)
+        if tables := [name for (name,) in connection.execute(_UNENFORCED_KEYS)]:
+            _log.warning("foreign keys are not enforced: set foreign_keys = true", resource=self._name, tables=tables)
 
     def _write_ahead(self, connection: sqlite3.Connection) -> None:
         """Readers beside the writer, one sync a commit. Where the file system cannot, a rollback journal."""
@@ -146,7 +183,7 @@ class SqliteConnection:
         """``BEGIN IMMEDIATE`` … ``COMMIT``; rolled back on any error.
 
         Raises :class:`ResourceUnavailable`, with outcome ``retry`` where certainly nothing was
-        applied and ``unknown`` where the commit itself failed, and :class:`CommitRefused`.
+        applied and ``unknown`` where the commit itself failed, and :class:`BatchRefused`.
         """
         connection = self.open(create=False)
         try:
@@ -190,7 +227,7 @@ class SqliteConnection:
             connection.execute("COMMIT")
         except sqlite3.IntegrityError as error:
             connection.execute("ROLLBACK")
-            raise CommitRefused(str(error)) from error
+            raise BatchRefused(failed(error)) from error
         except sqlite3.Error as error:
             # The write may or may not have reached the disk: only the ledger itself can say.
             with contextlib.suppress(sqlite3.Error):
@@ -236,6 +273,17 @@ class SqliteConnection:
         if connection is not None:
             with contextlib.suppress(sqlite3.Error):
                 connection.close()
+
+
+def _file_system(path: Path) -> str:
+    """The type of the file system that holds ``path``; empty on systems other than Linux."""
+    try:
+        mounts = [line.split(" ") for line in MOUNTS.read_text(encoding="utf-8", errors="replace").split("\n") if line]
+    except OSError:
+        return ""
+    types = {Path(mount[1].replace("\\040", " ")): mount[2] for mount in mounts}
+    path = path.resolve()
+    return next((types[each] for each in (path, *path.parents) if each in types), "")
 
 
 @contextlib.contextmanager

@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sqlite3
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
-
 from ...core.errors import ConfigurationError
-from ...outbox.codec import canonical_json
 from ...ports import Attempt
-from .outcomes import RESULT_BYTES_MAX
+from .sql_values import parameters_of, result_of, unusable
 from .sqlite_guard import GUARD_PREFIX
 from .sqlite_tables import TABLE_PREFIX
-
-BUILT_IN = frozenset({"operation_id", "lane", "log_index", "payload"})
-"""Parameters that every statement has besides the keys of the payload, which they win over."""
+from .sqlite_values import check_stored, fit, is_long_number
 
 _STATEMENTS = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH")
 _FIRST_WORD = re.compile(r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*([A-Za-z]+)", re.DOTALL)
 _WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+_WRITTEN = "fencepost_written"
+_END = re.compile(r";(?:\s|;|--[^\n'\"]*+)*\Z")
 _ROWS = [b'{"rows":%d}' % count for count in range(16)]
 
 
@@ -37,10 +35,6 @@ class SqliteEffect:
     think_ns: int = 0
 
 
-class NotBindable(Exception):
-    """This payload does not fit this statement, and never will."""
-
-
 class TableMissing(Exception):
     """The statement names a table or column that is not there, or not yet."""
 
@@ -51,9 +45,10 @@ class Statement:
     def __init__(self, resource: str, effect: str, sql: str) -> None:
         self.resource = resource
         self.effect = effect
-        self.sql = sql
+        self.sql = sql.removeprefix("\ufeff")
         self._names: list[str] | None = None
-        self._needs_payload = True
+        self._showing_rows = ""
+        """The statement extended to return the rows that it writes, if it can be."""
         self.tables: frozenset[str] = frozenset()
         """Tables that it writes to, also by triggers, as far as it is checked."""
 
@@ -92,53 +87,47 @@ class Statement:
             connection.set_authorizer(None)
         self._names = names.found
         self.tables = frozenset(authorizer.written)
-        self._needs_payload = not BUILT_IN.issuperset(names.found)
+        self._showing_rows = ""
+        for joint in ("RETURNING", ",") if self.tables and first[1].upper() != "DELETE" else ():
+            extended = f"{_END.sub('', self.sql)}\n{joint} NULL AS {_WRITTEN}, *"
+            with contextlib.suppress(sqlite3.Error):
+                connection.execute(f"EXPLAIN {extended}", names).close()
+                self._showing_rows = extended
+                break
 
     def _error(self, why: str) -> ConfigurationError:
-        return ConfigurationError(
-            f"resource {self.resource!r}, effect {self.effect!r}: the SQL is not usable: {why}",
-            tried=(self.sql.strip(),),
-            next_step=f"correct sql under [resources.{self.resource}.effects.{self.effect}]",
-        )
+        return unusable(self.resource, self.effect, self.sql, why)
 
     def bind(self, attempt: Attempt) -> dict[str, Any]:
         """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""
         if self._names is None:
             raise AssertionError("bind before check")
-        values = _decode_object(attempt.payload) if self._needs_payload else {}
-        parameters: dict[str, Any] = {}
-        for name in self._names:
-            if name in BUILT_IN:
-                parameters[name] = _built_in(name, attempt)
-                continue
-            if name not in values:
-                known = ", ".join(sorted(values)) or "no keys"
-                raise NotBindable(f"the payload has no {name!r}, which the SQL needs as :{name} (it has {known})")
-            value = values[name]
-            if isinstance(value, dict | list):
-                value = canonical_json(value).decode()
-            elif isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
-                raise NotBindable(f"{name!r} is {value}, which does not fit into 64 bits")
-            parameters[name] = value
-        return parameters
+        return parameters_of(self._names, attempt, fit)
 
     def run(self, connection: sqlite3.Connection, parameters: dict[str, Any]) -> bytes:
         """Run once and return the result as JSON: the row of a RETURNING, or ``{"rows": count}``."""
-        cursor = connection.execute(self.sql, parameters)
+        verify = self._showing_rows and any(map(is_long_number, parameters.values()))
+        cursor = connection.execute(self._showing_rows if verify else self.sql, parameters)
         if cursor.description is None:
-            count = cursor.rowcount
-            if count < 0:  # The sqlite3 module does not count for statements that start with WITH.
-                (count,) = connection.execute("SELECT changes()").fetchone()
-            return _ROWS[count] if count < len(_ROWS) else b'{"rows":%d}' % count
+            return _count(connection, cursor)
         columns = [column[0] for column in cursor.description]
-        # Drawn to its end: a statement that is still open would keep the transaction from ending.
-        rows = [dict(zip(columns, row, strict=True)) for row in cursor]
-        if not rows:
-            return _ROWS[0]
-        result = msgspec.json.encode(rows[0] if len(rows) == 1 else rows)
-        if len(result) > RESULT_BYTES_MAX:
-            raise NotBindable(f"a result of {len(result)} bytes; the limit is {RESULT_BYTES_MAX} bytes")
-        return result
+        with contextlib.closing(cursor):  # An open statement would keep the transaction from ending.
+            rows = cursor.fetchall()
+        if verify:
+            del columns[columns.index(_WRITTEN) :]
+            for name, value in parameters.items():
+                for row in rows if is_long_number(value) else ():
+                    check_stored(name, value, row[len(columns) :])
+            if not columns:
+                return _count(connection, cursor)
+        return result_of([dict(zip(columns, row, strict=False)) for row in rows])
+
+
+def _count(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bytes:
+    count = cursor.rowcount
+    if count < 0:  # The sqlite3 module does not count for statements that start with WITH.
+        (count,) = connection.execute("SELECT changes()").fetchone()
+    return _ROWS[count] if count < len(_ROWS) else b'{"rows":%d}' % count
 
 
 class _Names(dict[str, None]):
@@ -181,29 +170,6 @@ def _in_our_words(error: Exception) -> str:
     if "not authorized" in text:
         return f"it writes to a table of fencepost's own ({TABLE_PREFIX}…)"
     return text
-
-
-def _decode_object(payload: bytes) -> dict[str, Any]:
-    try:
-        value = msgspec.json.decode(payload)
-    except msgspec.DecodeError as error:
-        raise NotBindable(f"the payload is not JSON: {error}") from error
-    if not isinstance(value, dict):
-        raise NotBindable(f"the payload is JSON but no object: {type(value).__name__}")
-    return value
-
-
-def _built_in(name: str, attempt: Attempt) -> str | int | bytes:
-    if name == "operation_id":
-        return attempt.operation_id
-    if name == "lane":
-        return attempt.lane
-    if name == "log_index":
-        return attempt.index
-    try:
-        return attempt.payload.decode()
-    except UnicodeDecodeError:
-        return attempt.payload
 
 
 def check_all(connection: sqlite3.Connection, statements: Iterable[Statement]) -> dict[str, str]:

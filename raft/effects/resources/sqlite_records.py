@@ -6,9 +6,8 @@ import json
 import sqlite3
 from collections.abc import Sequence
 
-import structlog
-
 from ...core.token import FencingToken
+from ...logs import get_logger
 from ...ports import Attempt
 from .ledger import StoredFence
 from .pruning import Row, Sifted, sift
@@ -21,7 +20,7 @@ from .sqlite_tables import (
     WRITE_REFUSAL,
 )
 
-_log = structlog.get_logger(__name__)
+_log = get_logger(__name__)
 
 
 def write_operations(

@@ -1,7 +1,7 @@
 """The tables that a SQLite resource keeps beside the data it protects.
 
 They live in the same file as the effects, because fence, dedupe and effect must be one transaction
-(concepts: The fencing token), and they must never be deleted apart from it.
+(docs/guarantees.md), and they must never be deleted apart from it.
 """
 
 from __future__ import annotations
@@ -78,12 +78,22 @@ REFUSALS_KEPT = 10_000
 READ_FORMAT = "SELECT max(version) FROM fencepost_format"
 WRITE_FORMAT = "INSERT INTO fencepost_format SELECT ? WHERE NOT EXISTS (SELECT 1 FROM fencepost_format)"
 
-READ_FENCE = "SELECT cluster, incarnation, term, holder FROM fencepost_fence WHERE resource = ?"
+READ_NEWEST = "SELECT ifnull(max(accepted), 0) FROM fencepost_operations"
+READ_FENCE = f"SELECT cluster, incarnation, term, holder, ({READ_NEWEST}) FROM fencepost_fence WHERE resource = ?"
 WRITE_FENCE = """INSERT INTO fencepost_fence (resource, cluster, incarnation, term, holder) VALUES (?, ?, ?, ?, ?)
     ON CONFLICT (resource) DO UPDATE SET
         incarnation = excluded.incarnation, term = excluded.term, holder = excluded.holder"""
 WRITE_CLAIM = """INSERT INTO fencepost_claims (resource, incarnation, term, holder, accepted_before, claimed_ns)
     VALUES (?, ?, ?, ?, (SELECT ifnull(max(accepted), 0) FROM fencepost_operations), ?)"""
+RELEASE = (
+    # The newest row stays, under no resource: the file's other resources rely on sequence numbers that only rise.
+    f"""UPDATE fencepost_operations SET resource = '', operation_id = accepted, result = x''
+        WHERE resource = ? AND accepted = ({READ_NEWEST})""",
+    *(
+        f"DELETE FROM fencepost_{table} WHERE resource = ?"
+        for table in ("operations", "lanes", "claims", "refusals", "fence")
+    ),
+)
 
 READ_OPERATION = "SELECT operation_id, digest, result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 READ_OPERATIONS = """SELECT operation_id, digest, result FROM fencepost_operations
@@ -105,7 +115,6 @@ transaction as long as the node is busy. Few sizes, so that all of them stay pre
 
 READ_OLDEST = """SELECT accepted, resource = ? AND incarnation = ?, log_index FROM fencepost_operations
     WHERE accepted > ? ORDER BY accepted LIMIT ?"""
-READ_NEWEST = "SELECT ifnull(max(accepted), 0) FROM fencepost_operations"
 DELETE_OPERATIONS = "DELETE FROM fencepost_operations WHERE accepted IN (SELECT value FROM json_each(?))"
 
 READ_LANES = """SELECT lane, incarnation, log_index FROM fencepost_lanes

@@ -84,7 +84,7 @@ async def test_a_json_value_is_taken_as_the_type_that_the_sql_wants(
         ("text", "a\0b", "NUL"),
         ("date", "yesterday-ish", "invalid input syntax for type date"),
         ("numeric", "many", "invalid input syntax for type numeric"),
-        ("int[]", 5, "invalid input"),
+        ("int[]", 5, "'v' is 5, and the SQL takes a value of type int4[] there"),
     ],
 )
 async def test_a_value_that_does_not_fit_fails_alone(
@@ -147,7 +147,10 @@ RAISE = """CREATE OR REPLACE FUNCTION fail(code text) RETURNS int LANGUAGE plpgs
         ("P0001", FAILED),
         ("45000", FAILED),
         ("42P01", NOT_ATTEMPTED),
-        ("42501", NOT_ATTEMPTED),
+        ("42501", FAILED),
+        ("XX000", FAILED),
+        ("53400", RETRY),
+        ("08001", RETRY),
     ],
 )
 async def test_each_class_of_error_is_judged_by_its_code(
@@ -164,7 +167,7 @@ async def test_each_class_of_error_is_judged_by_its_code(
     assert [outcome.status for outcome in outcomes] == [SUCCEEDED, status, SUCCEEDED]
 
 
-@pytest.mark.parametrize("code", ["53100", "57P01", "58030", "XX000", "25006"])
+@pytest.mark.parametrize("code", ["53100", "57P01", "58030", "25006"])
 async def test_what_is_about_the_server_is_about_no_attempt(postgres: PostgresServer, code: str) -> None:
     with pytest.raises(ResourceUnavailable, match=code):
         await run(
@@ -235,18 +238,6 @@ async def test_an_effect_waits_for_its_table(postgres: PostgresServer) -> None:
     assert 'relation "later" does not exist' in waits.error
     postgres.query("CREATE TABLE later (operation text)")
     (outcome,) = await resource.execute(token(1), "n1", [attempt("a", 1, effect="later")])
-    assert outcome.status is SUCCEEDED
-    await resource.close()
-
-
-async def test_a_table_that_is_altered_costs_one_new_connection(postgres: PostgresServer) -> None:
-    resource = PostgresSubject(postgres).node(effects={"all": "SELECT * FROM entries"})
-    await resource.open()
-    await resource.execute(token(1), "n1", [attempt("a", 1, effect="all")])
-    postgres.query("ALTER TABLE entries ADD COLUMN more int")
-    with pytest.raises(ResourceUnavailable):
-        await resource.execute(token(1), "n1", [attempt("b", 2, effect="all")])
-    (outcome,) = await resource.execute(token(1), "n1", [attempt("b", 2, effect="all")])
     assert outcome.status is SUCCEEDED
     await resource.close()
 

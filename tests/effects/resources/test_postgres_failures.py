@@ -112,7 +112,7 @@ async def test_a_holder_frozen_inside_its_transaction_is_in_the_way_no_longer_th
     assert time.monotonic() - began < 3.5
     assert world(postgres) == []
     frozen.wake()
-    assert frozen.hears() == "RESOURCE_UNAVAILABLE unknown"  # Its COMMIT met a closed connection.
+    assert frozen.hears() == "RESOURCE_UNAVAILABLE retry"  # The connection was closed before it sent COMMIT.
     assert frozen.hears() == "STALE_LEADER refused"
     outcomes = await successor.execute(token(2), "n2", [attempt_at(index) for index in range(1, 11)])
     await successor.close()
@@ -163,8 +163,8 @@ async def test_the_server_asks_after_a_machine_that_says_nothing(postgres: Postg
     """In the middle of a request no bound of a statement or a transaction ends the wait for its rest."""
     resource = PostgresSubject(postgres).node(bounds=PostgresBounds(idle_ns=5_000 * MS))
     await resource.open()
-    connection = resource._connection._connection
-    found = [await connection.fetchval(f"SHOW tcp_keepalives_{each}") for each in ("idle", "interval", "count")]
+    async with resource._connection.transaction() as connection:
+        found = [await connection.fetchval(f"SHOW tcp_keepalives_{each}") for each in ("idle", "interval", "count")]
     await resource.close()
     assert found == ["5", "1", "3"]
 
@@ -349,7 +349,7 @@ async def test_a_library_that_has_lost_its_own_thread_is_a_lost_connection(postg
 
     resource = PostgresSubject(postgres).node()
     await resource.open()
-    connection, resource._connection._connection = resource._connection._connection, Lost()
+    connection, resource._connection._session.driver = resource._connection._session.driver, Lost()
     with pytest.raises(ResourceUnavailable) as caught:
         await resource.execute(token(1), "n1", [attempt("a")])
     assert caught.value.outcome is Outcome.RETRY

@@ -161,6 +161,7 @@ async def test_s52_whatever_fails_in_a_batch_it_ends_as_if_each_had_gone_alone(p
         outcomes = []
         for resource in (together, alone):
             postgres.query("TRUNCATE things, fencepost.operations, fencepost.lanes;")
+            await resource.claim(token(1), "n1")
             if resource is together:
                 outcomes.append(await resource.execute(token(1), "n1", attempts))
             else:
@@ -217,7 +218,7 @@ async def test_a_run_is_as_long_as_it_is_quick() -> None:
     """One wait is bounded for the whole of it: a slow statement must not be taken for a server that is gone."""
     server = Prepared()
     runs = Runs(number_parameters("DELETE FROM things WHERE account = :account"), lambda: server.now_s)
-    await runs.prepare(server, 1)
+    await runs.prepare(server)
 
     async def length_after(takes_s: float, count: int = 0) -> int:
         server.takes_s = takes_s
@@ -241,12 +242,14 @@ async def test_a_run_is_as_long_as_it_is_quick() -> None:
 async def test_an_exchange_is_small_enough_for_one_piece() -> None:
     """Between two pieces a holder could freeze, where no bound of the server's ends it."""
     server = Prepared()
+    statement = Statement("ledger", "credit", "INSERT INTO things VALUES (:account)")
+    await statement.prepare(server)
     batch = Batch(
         [attempt_of({"account": "x" * size}, f"op{size}") for size in (*range(3000, 3009), 40_000, 5, 6)],
-        {"credit": Statement("ledger", "credit", "INSERT INTO things VALUES (:account)")},
+        {"credit": statement},
         careful=False,
     )
-    await batch.run(server, 1, token(1), {}, {})
+    await batch.run(server, token(1), {}, {})
     assert [len(each) for each in server.sent] == [5, 4, 1, 2]
     assert all(sum(each) <= RUN_BYTES_MAX or len(each) == 1 for each in server.sent)
     assert [size for each in server.sent for size in each] == [*range(3000, 3009), 40_000, 5, 6]
