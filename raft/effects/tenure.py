@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ParamSpec, Protocol
 
-from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader
+from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ..core.token import FencingToken, token_json
 from ..logs import get_logger
 from ..outbox.codec import Activation, Election, OutcomeRow, Retention
@@ -342,6 +342,8 @@ class Tenure:
         seat = self._seats[name]
         seat.dispatcher.suspend()
         seat.last_error = text_of(error)
+        if isinstance(error, WrongCluster) and error.next_step:
+            seat.last_error += f"; {error.next_step}"
         if isinstance(error, StaleLeader):
             self._node_loop.step_down(f"resource {name} has seen a higher token")
             return
