@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import time
 import uuid
 from collections.abc import Callable
@@ -14,7 +13,7 @@ from typing import Any, Protocol
 from ..raft.core.errors import CommandInvalid, OperationIdReused
 from ..raft.outbox.codec import Command
 from ..raft.ports import Answer, Wait
-from ..raft.values import InvalidValue, NotJson, encode, parse, rounded
+from ..raft.values import InvalidValue, NotJson, parse, rounded
 from .settings import parse_duration
 
 
@@ -24,11 +23,6 @@ def new_operation_id() -> str:
     random = int.from_bytes(os.urandom(10), "big")
     value = (milliseconds & (1 << 48) - 1) << 80 | 7 << 76 | (random >> 68) << 64 | 2 << 62 | random & (1 << 62) - 1
     return str(uuid.UUID(int=value))
-
-
-def quoted(operation_id: str) -> str:
-    """An operation id in a command to type next: it may hold whatever can be printed, and a shell reads it."""
-    return shlex.quote(operation_id)
 
 
 def parse_json(text: str) -> Any:
@@ -47,9 +41,6 @@ def _format_hint(text: str) -> str:
     if re.match(r"[^{[\r\n,;\t]*+[,;\t][^\r\n]*+[\r\n]+\S", text):
         return "this looks like CSV: add --bulk to submit one command per row"
     return ""
-
-
-canonical = encode
 
 
 class Submitter(Protocol):

@@ -15,7 +15,6 @@ from ..core.errors import CommandInvalid, UnknownEntry
 from ..core.token import FencingToken
 from ..values import UNPRINTABLE, InvalidValue, check_limits
 from ..values import encode as encode_value
-from ..values import json_or_text as json_or_text
 
 FORMAT_VERSION = 1
 

@@ -28,8 +28,8 @@ from fencepost.raft.outbox.codec import (
     decode_submission,
     digest,
     encode,
-    json_or_text,
 )
+from fencepost.raft.values import json_or_text
 
 COMMAND = Command("op-1", "ledger", "credit", "alice", b'{"cents":1}')
 
