@@ -169,7 +169,8 @@ KINDS: dict[str, tuple[str, str]] = {
 LIMITS = {
     "Commands": [
         ("raft.outbox.codec:PAYLOAD_BYTES_MAX", "Payload", "COMMAND_INVALID"),
-("raft.values:DEPTH_MAX","Nesting depth","COMMAND_INVALID"),("raft.values:DIGITS_MAX","Digits in an integer","COMMAND_INVALID"),
+        ("raft.values:DEPTH_MAX", "Nesting depth", "COMMAND_INVALID"),
+        ("raft.values:DIGITS_MAX", "Digits in an integer", "COMMAND_INVALID"),
         ("raft.outbox.codec:OPERATION_ID_BYTES_MAX", "Operation id, in UTF-8", "COMMAND_INVALID"),
         ("raft.outbox.codec:NAME_BYTES_MAX", "Resource or effect name", "COMMAND_INVALID"),
         ("raft.outbox.codec:LANE_BYTES_MAX", "Lane", "COMMAND_INVALID"),
@@ -203,7 +204,7 @@ LIMITS = {
         ("transport.http_server:HEAD_BYTES_MAX", "Request line and headers", "431"),
         ("transport.http_server:HEADERS_MAX", "Number of headers", "431"),
         ("transport.http_server:REQUEST_TIMEOUT_S", "Sending a request or reading a response", "Disconnected"),
-("transport.http_server:UNREAD_BYTES_MAX","Unread responses","Disconnected"),
+        ("transport.http_server:UNREAD_BYTES_MAX", "Unread responses", "Disconnected"),
         ("transport.http_server:IDLE_TIMEOUT_S", "Idle time", "Disconnected"),
     ],
     "The peer port": [
@@ -223,7 +224,8 @@ LIMITS = {
         ("storage.records:MAX_BODY_BYTES", "One record", ""),
         ("storage.log_store:SEAL_AFTER_S", "Time without writes", "The log is sealed"),
     ],
-    "The process and its resources": [("cli.stderr:QUEUED_BYTES_MAX","Log output waiting for its reader","Oldest lines dropped"),
+    "The process and its resources": [
+        ("cli.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
         ("cli.compose:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
         ("cli.compose:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
         ("raft.effects.tenure:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
@@ -240,7 +242,8 @@ LIMITS = {
     ],
     "Clients and the command line": [
         ("transport.client_endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),
-("cli.input_files:RECORD_CHARACTERS_MAX","Characters in an input record","Refused"),("raft.effects.queue:BLOCKED_LANES_SHOWN","Blocked lanes listed per resource","Only counted"),
+        ("cli.input_files:RECORD_CHARACTERS_MAX", "Characters in an input record", "Refused"),
+        ("raft.effects.queue:BLOCKED_LANES_SHOWN", "Blocked lanes listed per resource", "Only counted"),
         ("cli.bulk.run:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),
         ("jepsen.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],
