@@ -3,7 +3,7 @@
 A fenced block names its language. Before it may stand a comment that says how to take it:
 
 - ``<!-- file: n1.toml -->``: the block is written to that file in the page's scratch folder.
-- ``<!-- example: kv -->``: the files of examples/kv are copied to the scratch folder.
+- ``<!-- example: kv -->``: examples/kv is copied to the same path in the scratch folder.
 - ``<!-- exits: 4 -->``: the last command of the console block ends with this status, not with 0.
 - ``<!-- not executed: why -->``: the block is not run, and the page says why.
 """

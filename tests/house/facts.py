@@ -180,7 +180,7 @@ LIMITS = {
             "SQL: the command fails. Redis: applied, result dropped",
         ),
         ("raft.effects.resources.python:RESULT_BYTES_MAX", "Handler result", "Applied, result dropped"),
-        ("raft.effects.policy:ERROR_CHARACTERS_MAX", "Characters in an attempt's error", "Truncated"),
+        ("raft.effects.batch:ERROR_CHARACTERS_MAX", "Characters in an attempt's error", "Truncated"),
         ("raft.outbox.bookkeeping:HISTORY_ROWS_MAX", "History rows kept per command", ""),
         ("raft.effects.policy:RetryPolicy.lost_max", "Attempts lost with their leader", "In doubt"),
     ],

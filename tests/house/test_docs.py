@@ -88,7 +88,7 @@ def with_examples(found: Iterator[Block]) -> Iterator[Block]:
     for block in found:
         if block.example:
             for path in sorted((ROOT / "examples" / block.example).glob("*.*")):
-                yield block._replace(file=path.name, text=path.read_text(encoding="utf-8"))
+                yield block._replace(file=page_id(path), text=path.read_text(encoding="utf-8"))
         yield block
 
 
