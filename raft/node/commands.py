@@ -18,6 +18,7 @@ from ..outbox.machine import OutboxMachine
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.transitions import Finding
 from ..ports import Answered, Found
+from ..values import suggested
 from .calls import Reply, SlowCall, SlowQuery, not_leader, timeout_of, unknown
 from .loop import RaftLoop
 
@@ -184,7 +185,7 @@ class CommandCalls:
         return tenure, operation, note
 
     def _call(self, parameters: dict[str, Any], reply: Reply, what: str) -> SlowCall:
-        next_step = f"fencepost command show {parameters.get('id')} --history"
+        next_step = suggested("command show", str(parameters.get("id")), "--history")
         return SlowCall(self.loop, self._timers, reply, timeout_of(parameters), lambda: unknown(what, next_step))
 
     def _propose(self, call: SlowCall, operation: Operation, entry: OutboxEntry, word: str) -> None:
@@ -229,7 +230,7 @@ class _WishSink:
         self.refused(keys, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[None]) -> None:
-        next_step = f"fencepost command show {self._operation.operation_id} --history"
+        next_step = suggested("command show", self._operation.operation_id, "--history")
         self._call.fail(unknown(f"{self._operation.operation_id!r} is {self._word}", next_step))
 
 
@@ -249,17 +250,18 @@ def _wrong(operation: Operation, why: str, next_step: str) -> WrongState:
 
 
 def _recognised_no_more(operation: Operation) -> WrongState:
+    redrive = suggested("command redrive", operation.operation_id, "--not-applied")
+    resolve = suggested("command resolve", operation.operation_id, "--as done --note TEXT")
     return _wrong(
         operation,
         "an attempt may have been applied at its old place, and may not be recognised at a new one",
-        f"look at the resource; if it was not applied:  fencepost command redrive {operation.operation_id} "
-        f"--not-applied;  if it was:  fencepost command resolve {operation.operation_id} --as done --note TEXT",
+        f"look at the resource; if it was not applied:  {redrive};  if it was:  {resolve}",
     )
 
 
 def _instead_of(operation: Operation) -> str:
     if operation.state is OperationState.IN_DOUBT:
-        return f"fencepost command resolve {operation.operation_id} --as done|failed --note TEXT"
+        return suggested("command resolve", operation.operation_id, "--as done|failed --note TEXT")
     if operation.state is OperationState.DEAD:
-        return f"fencepost command redrive {operation.operation_id}, or discard"
-    return f"fencepost command show {operation.operation_id} --history"
+        return suggested("command redrive", operation.operation_id) + ", or discard"
+    return suggested("command show", operation.operation_id, "--history")

@@ -19,8 +19,9 @@ async def test_ids_and_deadlines_survive_a_leader_with_a_wrong_clock(make_cluste
     async with cluster.client() as client:
         await client.submit(credit("first"))
         cluster.start("n1")
-        await cluster.caught_up((await cluster.ready())["applied_index"])
-        await client.call("cluster.transfer_leader", {"target": "n1"})
+        leader = await cluster.ready()
+        await cluster.caught_up(leader["applied_index"])
+        await client.call("cluster.transfer_leader", {"target": "n1"}, endpoint=cluster.endpoints[leader["node_id"]])
         await cluster.ready(besides=["n2", "n3"])
         timed = credit("timed")._replace(not_before_ns=time.time_ns() + 10**8, deadline_ns=time.time_ns() + 600 * 10**9)
         assert (await client.submit(timed)).state == "succeeded"
