@@ -38,6 +38,9 @@ _log = get_logger(__name__)
 ANSWER_MARGIN_S = 2.0
 """How much longer than the server's own bound this side waits for an answer: then the server is gone or frozen."""
 
+_READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
+    FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
+
 COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
 """Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""
 
@@ -165,7 +168,7 @@ class PostgresConnection:
         except (ValueError, OverflowError):
             raise malformed(self._name) from None  # The driver's message may quote the password.
 
-    def _local_settings(self, connection: Any) -> str:
+    def _local_settings(self, connection: Any, **overrides: str) -> str:
         """SQL that overrides the defaults of the server, database and role until the transaction ends."""
         bounds = self._bounds
         settings = {
@@ -181,6 +184,7 @@ class PostgresConnection:
             "TimeZone": "'UTC'",
             "DateStyle": "'ISO'",
             "IntervalStyle": "'iso_8601'",
+            **overrides,
         }
         if connection.get_server_version() >= (14,):
             # So that a statement of ours ends soon after we have hung up.
@@ -238,6 +242,9 @@ class PostgresConnection:
                     await connection.execute(LANE_INDEX)
                 if self._schema:
                     await self._run_schema(connection)
+                    # The schema may have SET these, and effects depend on them.
+                    formats = dict(await connection.fetch(_READ_TIME_FORMATS))
+                    self._begin = f"{BEGIN};{self._local_settings(connection, **formats)}"
 
     async def _run_schema(self, connection: Any) -> None:
         try:

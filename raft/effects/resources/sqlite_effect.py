@@ -113,7 +113,7 @@ class Statement:
         columns = [column[0] for column in cursor.description]
         with contextlib.closing(cursor):  # An open statement would keep the transaction from ending.
             rows = cursor.fetchall()
-        if verify:
+        if verify and _WRITTEN in columns:
             del columns[columns.index(_WRITTEN) :]
             for name, value in parameters.items():
                 for row in rows if is_long_number(value) else ():

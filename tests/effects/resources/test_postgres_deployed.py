@@ -47,6 +47,11 @@ def test_a_policy_violation_fails_and_a_missing_grant_waits(pg, postgres):
     assert pg.states(-1, 1) == "failed succeeded"
 
 
+def test_a_time_zone_set_by_the_schema_applies_to_effects(pg):
+    pg.effect("SELECT :v::timestamptz AS v", schema="SET TIME ZONE 'Asia/Tokyo'")
+    assert pg.send('"2027-05-01 10:00"')[0].result == b'{"v":"2027-05-01 10:00:00+09"}'
+
+
 def test_a_syntax_error_in_a_value_fails_its_command(pg):
     pg.effect("SELECT to_tsquery('simple', :v)")
     assert pg.states('"a & & b"', '"a"') == "failed succeeded"
