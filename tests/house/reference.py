@@ -115,7 +115,9 @@ def _record(parameter: click.Parameter) -> tuple[str, str]:
 
 def _paragraphs(text: str) -> str:
     parts = inspect.cleandoc(text).replace("``", "`").split("\n\n")
-    return "\n\n".join(" ".join(part.split()) for part in parts) + "\n"
+    # click marks a preformatted paragraph with a backspace.
+    shown = (f"```text{part[1:]}\n```" if part.startswith("\b") else " ".join(part.split()) for part in parts)
+    return "\n\n".join(shown) + "\n"
 
 
 # -- settings ----------------------------------------------------------------------------------------
