@@ -45,15 +45,13 @@ class ClusterConfiguration:
     join: bool = setting(
         "join",
         BOOL,
-        "for a new node of a cluster that is there already: begin without members, and wait to be added. "
-        "Matters only while the data directory is empty",
+        "wait to be added to an existing cluster; read only while the data directory is empty",
         default=False,
     )
     incarnation: int = setting(
         "incarnation",
         count(1, 2**63 - 1),
-        "the cluster's incarnation, which a restore or a forced recovery raises; `fencepost member config` writes it. "
-        "Matters only while the data directory is empty",
+        "written by `fencepost member config` after a restore; read only while the data directory is empty",
         default=1,
     )
 
@@ -73,15 +71,14 @@ class NodeSection:
     log_commands: str = setting(
         "log_commands",
         choice(*(lines.value for lines in Lines)),
-        "which ended commands get a line in the log of the node that leads; some: all that did not go well, and up to "
-        "a hundred of the others a second",
+        "which finished commands the leader logs; some: all failures and up to 100 successes a second",
         default=Lines.SOME.value,
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfiguration:
-    heartbeat_ns: int = setting("heartbeat", DURATION, "how often a leader renews its followers", default=100 * _MS)
+    heartbeat_ns: int = setting("heartbeat", DURATION, "interval between the leader's heartbeats", default=100 * _MS)
     election_timeout_ns: int = setting(
         "election_timeout",
         DURATION,
@@ -98,19 +95,19 @@ class StorageConfiguration:
     window: int = setting(
         "window",
         count(0, 1_000_000_000),
-        "the newest so many entries are kept in memory, older ones are read back from the disk; 0 for all",
+        "log entries cached in memory; 0 for all",
         default=50_000,
     )
     window_payload_bytes: int = setting(
         "window_payload",
         size(0, 1 << 40),
-        'of these only the newest that together carry so much; "0B" for no bound',
+        'maximum size of the cached entries; "0B" for no limit',
         default=64 << 20,
     )
     low_bytes: int = setting(
         "low_space",
         size(0, 1 << 50),
-        'with less than this free on its disk a node warns, in its log and in `status`; "0B" for never',
+        'warn when free disk space falls below this; "0B" to disable',
         default=512 << 20,
     )
 
@@ -120,31 +117,31 @@ class SnapshotsConfiguration:
     entries: int = setting(
         "entries",
         count(0, 1_000_000_000),
-        "a snapshot is taken, and the log before it given up, after so many entries; 0 for never by count",
+        "take a snapshot after this many entries; 0 to disable",
         default=100_000,
     )
     payload_bytes: int = setting(
         "payload",
         size(0, 1 << 40),
-        'the same by the size of what the entries carry; "0B" for never by size',
+        'take a snapshot after this much entry data; "0B" to disable',
         default=64 << 20,
     )
     retained: int = setting(
         "retained",
         count(0, 1_000_000_000),
-        "entries kept in front of a snapshot, so that a node that was away for a moment needs no snapshot",
+        "entries kept after compaction, so that a lagging follower needs no snapshot",
         default=10_000,
     )
     retained_payload_bytes: int = setting(
         "retained_payload",
         size(0, 1 << 40),
-        'of these only the newest that together carry so much; "0B" for all of them',
+        'maximum size of the retained entries; "0B" for no limit',
         default=64 << 20,
     )
     kept: int = setting(
         "kept",
         count(2, 1000),
-        "the newest so many stay on disk; two are needed, as one may be on its way to another node",
+        "snapshots kept on disk; at least 2, because one may be in transfer",
         default=2,
     )
     chunk_bytes: int = setting(
@@ -160,7 +157,7 @@ class LimitsConfiguration:
     client_buffer_bytes: int = setting(
         "client_buffer",
         size(1 << 16, 1 << 30),
-        "answers kept for a client that does not read, then it is closed",
+        "unread responses at which a client is paused, and disconnected if it stays stalled",
         default=16 << 20,
     )
 
@@ -177,13 +174,13 @@ class OutboxConfiguration:
     retention_ns: int = setting(
         "retention",
         PAUSE,
-        "so long after its end a command is remembered, with its result: 10m at least, or 0s for ever",
+        "how long finished commands are remembered; at least 10m, or 0s for no limit",
         default=RETENTION_NS,
     )
     retention_count: int = setting(
         "retention_count",
         count(0, 1_000_000_000),
-        "so many commands that have ended are remembered, at the most, once they are ten minutes old; 0 for any number",
+        "maximum finished commands remembered once ten minutes old; 0 for no limit",
         default=RETENTION_COUNT,
     )
 

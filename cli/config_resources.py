@@ -66,7 +66,7 @@ class ResourceSettings:
     activation_timeout_ns: int = setting(
         "activation_timeout",
         DURATION,
-        "how long a required resource may stay away before leadership is handed on",
+        "how long a required resource may be unavailable before the leader hands over",
         default=30 * _S,
     )
     max_attempts: int | None = setting(
@@ -80,13 +80,13 @@ class ResourceSettings:
     on_dead_name: str = setting(
         "on_dead",
         choice(*(each.value for each in OnDead)),
-        "whether a lane goes on behind a dead letter, or stands until that is redriven or discarded",
+        "whether a dead letter blocks its lane until it is redriven or discarded",
         default=OnDead.CONTINUE.value,
     )
     dispatch_horizon_ns: int = setting(
         "dispatch_horizon",
         PAUSE,
-        "so long a command that may have been applied is repeated, and after that is in doubt; 0s for ever",
+        "how long a possibly applied command is retried before it goes in doubt; 0s for no limit",
         default=0,
     )
     slow_start: int = setting(
@@ -96,7 +96,7 @@ class ResourceSettings:
         default=16,
     )
     calls_at_once: int = setting(
-        "calls_at_once", count(0, 10_000), "calls at once, at most; 0 for as many as the kind takes", default=0
+        "calls_at_once", count(0, 10_000), "maximum concurrent calls; 0 for the kind's own limit", default=0
     )
 
 
@@ -109,7 +109,7 @@ class SqliteResourceConfiguration(ResourceSettings):
     foreign_keys: bool = setting(
         "foreign_keys", BOOL, "enforce foreign keys, which SQLite does not by default", default=False
     )
-    batch_limit: int = setting("batch_limit", count(1, 10_000), "commands in one transaction, at most", default=512)
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=512)
     effects: Mapping[str, SqliteEffectConfiguration] = field(default_factory=dict)
 
     kind = "sqlite"
@@ -136,20 +136,20 @@ class PostgresResourceConfiguration(ResourceSettings):
     dedupe_name: str = setting(
         "dedupe",
         choice(*(design.value for design in Dedupe)),
-        "how a repeat is recognised: by a row an operation (table), or by a row a lane and its latest results",
+        "keep a row per operation (table), or each lane's position and latest results (ordered-lane)",
         default=Dedupe.TABLE.value,
     )
     lane_results: int = setting(
         "lane_results", count(1, 100_000), "results that each lane keeps, with ordered-lane", default=256
     )
-    batch_limit: int = setting("batch_limit", count(1, 10_000), "commands in one transaction, at most", default=256)
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * _S)
     statement_timeout_ns: int = setting("statement_timeout", DURATION, "how long a statement may take", default=10 * _S)
     lock_timeout_ns: int = setting("lock_timeout", DURATION, "how long one wait for a lock may take", default=4 * _S)
     idle_timeout_ns: int = setting(
         "idle_timeout",
         DURATION,
-        "how long a transaction may stand still before the server ends it: so long a frozen leader is in the way",
+        "how long a transaction may idle, and so how long a frozen leader can block its successor",
         default=2 * _S,
     )
     effects: Mapping[str, PostgresEffectConfiguration] = field(default_factory=dict)
@@ -179,7 +179,7 @@ class RedisResourceConfiguration(ResourceSettings):
     url_env: str = setting(
         "url_env", VARIABLE, "the environment variable that holds the url, where it has a password", default=""
     )
-    batch_limit: int = setting("batch_limit", count(1, 10_000), "commands in one script, at most", default=128)
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=128)
     forget_after_ns: int = setting(
         "forget_after",
         PAUSE,
@@ -189,7 +189,7 @@ class RedisResourceConfiguration(ResourceSettings):
     assume_durable: bool = setting(
         "assume_durable",
         BOOL,
-        "take it that the server syncs every write, where it does not let itself be asked (CONFIG GET)",
+        "assume that the server syncs every write when CONFIG GET is denied",
         default=False,
     )
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * _S)
@@ -213,7 +213,7 @@ class PythonResourceConfiguration(ResourceSettings):
     horizon_ns: int = setting(
         "horizon",
         PAUSE,
-        "for keyed: so long after the first attempt a command is attempted again; 0s for ever",
+        "for keyed: how long after its first attempt a command may be retried; 0s for no limit",
         default=HORIZON_NS,
     )
     concurrency: int = setting("concurrency", count(1, 10_000), "calls at once", default=16)

@@ -44,8 +44,8 @@ class FileEffectConfiguration:
 class FileResourceConfiguration(ResourceSettings):
     """A folder of files; fence, dedupe and effects are committed by one rename: ``fenced``."""
 
-    path: Path = setting("path", PATH, "the folder, made if need be; every node must reach the same one")  # noqa: RUF009 - a field specifier
-    batch_limit: int = setting("batch_limit", count(1, 10_000), "commands in one commit, at most", default=256)
+    path: Path = setting("path", PATH, "the directory, created if missing; all nodes must share it")  # noqa: RUF009 - a field specifier
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
     kept: int = setting(
         "kept", count(1, 100_000), "operations that are recognised exactly; older ones are put in doubt", default=1024
     )
@@ -70,7 +70,7 @@ class S3EffectConfiguration:
 class S3ResourceConfiguration(ResourceSettings):
     """An object in an S3 bucket; fence, dedupe and values are its body, replaced on a condition: ``fenced``."""
 
-    bucket: str = setting("bucket", NAME, "the bucket; it must be there")
+    bucket: str = setting("bucket", NAME, "an existing bucket")
     key: str = setting("key", TEXT, 'the object\'s key; "fencepost/NAME.json" if empty', default="")
     region: str = setting("region", NAME, "the region that requests are signed for", default="us-east-1")
     endpoint: str = setting("endpoint", TEXT, "https://host:port of the store, where it is not Amazon's", default="")
@@ -78,12 +78,18 @@ class S3ResourceConfiguration(ResourceSettings):
         "access_key_env", VARIABLE, "the environment variable that holds the access key", default="AWS_ACCESS_KEY_ID"
     )
     secret_key_env: str = setting(
-        "secret_key_env", VARIABLE, "the same for the secret key", default="AWS_SECRET_ACCESS_KEY"
+        "secret_key_env",
+        VARIABLE,
+        "the environment variable that holds the secret key",
+        default="AWS_SECRET_ACCESS_KEY",
     )
     session_token_env: str = setting(
-        "session_token_env", VARIABLE, "the same for a session token; it need not be set", default="AWS_SESSION_TOKEN"
+        "session_token_env",
+        VARIABLE,
+        "the environment variable that holds the session token, if any",
+        default="AWS_SESSION_TOKEN",
     )
-    batch_limit: int = setting("batch_limit", count(1, 10_000), "commands in one replacement, at most", default=256)
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
     kept: int = setting(
         "kept", count(1, 100_000), "operations that are recognised exactly; older ones are put in doubt", default=1024
     )
@@ -109,7 +115,7 @@ class HttpEffectConfiguration:
     body: str = setting(
         "body", TEXT, "a template whose values are escaped for content_type; the payload if empty", default=""
     )
-    content_type: str = setting("content_type", TEXT, "what the body is", default="application/json")
+    content_type: str = setting("content_type", TEXT, "the body's media type", default="application/json")
     query: str = setting(
         "query", TEXT, "a path that says with GET whether {operation_id} was applied; 404 says it was not", default=""
     )
@@ -130,13 +136,11 @@ class HttpResourceConfiguration(ResourceSettings):
     key_header: str = setting(
         "key_header", NAME, "the name of the header that holds the operation id", default="Idempotency-Key"
     )
-    key_quotes: bool = setting(
-        "key_quotes", BOOL, "whether the key is in quotes, as the draft of the header wants it", default=True
-    )
+    key_quotes: bool = setting("key_quotes", BOOL, "quote the key, as the IETF draft specifies", default=True)
     horizon_ns: int = setting(
         "horizon",
         DURATION,
-        "so long after the first attempt a command is sent again; shorter than the API keeps its keys",
+        "how long after its first attempt a command may be resent; less than the API keeps its keys",
         default=23 * 3600 * _S,
     )
     stored_errors: int = setting(
@@ -154,8 +158,7 @@ class HttpResourceConfiguration(ResourceSettings):
     proxied: bool = setting(
         "proxied",
         BOOL,
-        "whether url is that of a `fencepost proxy`: stale tokens are then refused, and where its API recognises keys "
-        "the resource is fenced",
+        "whether url points to a `fencepost proxy`",
         default=False,
     )
     concurrency: int = setting("concurrency", count(1, 1000), "requests at once", default=16)

@@ -21,14 +21,13 @@ class ProxySettings:
     listen: str = setting("listen", ADDRESS, "host:port on which requests are taken")
     upstream: str = setting("upstream", TEXT, "https://host/path of the API; every path is added to it")
     # A field specifier, and no value that instances would share.
-    fence: Path = setting("fence", PATH, "the SQLite file of fence and operations; belongs to the API")  # noqa: RUF009
+    fence: Path = setting("fence", PATH, "the SQLite file that stores this API's fence and operations")  # noqa: RUF009
     cluster: str = setting("cluster", NAME, "the id of the only cluster whose tokens are compared")
     resource: str = setting("resource", NAME, "a name for the API, for what is logged and answered", default="api")
     mode_name: str = setting(
         "mode",
         choice(FenceMode.OBSERVE.value, FenceMode.ENFORCE.value),
-        "observe lets requests without a token, or with one that is too low, pass and counts them; never back from "
-        "enforce",
+        "observe counts missing and stale tokens; enforce rejects them and cannot be undone",
         default=FenceMode.ENFORCE.value,
     )
     upstream_keyed: bool = setting(
@@ -40,7 +39,7 @@ class ProxySettings:
     horizon_ns: int = setting(
         "horizon",
         DURATION,
-        "with upstream_keyed: so long after the first time it is sent again; shorter than the API keeps its keys",
+        "with upstream_keyed: how long a request may be resent; less than the API keeps its keys",
         default=23 * 3600 * _S,
     )
     authorization_env: str = setting(
