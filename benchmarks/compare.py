@@ -27,7 +27,7 @@ from typing import Any
 
 from benchmarks import etcd
 from benchmarks.etcd import Figures
-from fencepost.cli.local_cluster import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster
 
 VALUE_BYTES = 200
 LEDGER = """

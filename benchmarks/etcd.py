@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from fencepost.cli.local_cluster import free_peer_addresses
+from fencepost.jepsen.cluster.local import free_peer_addresses
 
 KEY_BYTES = 16
 PUT_PATH = "/etcdserverpb.KV/Put"

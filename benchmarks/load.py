@@ -19,10 +19,10 @@ import os
 import time
 from pathlib import Path
 
-from fencepost.cli.payload import new_operation_id
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
-from fencepost.transport.client import Client
+from fencepost.runtime.operation_ids import new_operation_id
+from fencepost.transport.client.api import Client
 
 WARM_UP = 50
 

@@ -20,9 +20,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from fencepost.cli.process import without_collections
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.raft.core.events import Persist
+from fencepost.runtime.process import without_collections
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.recovery import ALL, Window

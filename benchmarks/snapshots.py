@@ -33,18 +33,18 @@ from typing import Any
 
 import uvloop
 
-from fencepost.cli.compose import ComposedNode
-from fencepost.cli.config_file import load
-from fencepost.cli.local_cluster import free_peer_addresses
-from fencepost.cli.logs import configure_logging
-from fencepost.cli.process import settle_process, without_collections
+from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.plainlog import PlainLog
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
 from fencepost.raft.outbox.machine import OutboxMachine
+from fencepost.runtime.config_file import load
+from fencepost.runtime.logs import configure_logging
+from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.process import settle_process, without_collections
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.snapshots import FileSnapshotStore
 

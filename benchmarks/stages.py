@@ -18,8 +18,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from fencepost.cli.payload import new_operation_id
-from fencepost.cli.process import settle_process
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import EntryKind, HardState
 from fencepost.raft.core.events import Campaign, Durable, Propose, Receive
@@ -27,8 +25,6 @@ from fencepost.raft.core.messages import AppendEntriesResponse, RequestVoteRespo
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.step import Raft
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.resources.sqlite import SqliteResource
-from fencepost.raft.effects.resources.sqlite_effect import SqliteEffect
 from fencepost.raft.outbox.codec import (
     Command,
     Dispatch,
@@ -42,6 +38,10 @@ from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import Operation
 from fencepost.raft.outbox.transitions import Verdict
 from fencepost.raft.ports import Answer, Attempt, SubmitRequest, Wait
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
+from fencepost.runtime.operation_ids import new_operation_id
+from fencepost.runtime.process import settle_process
 from fencepost.transport.codec import FrameType, decode_body, encode_answers, encode_message, encode_submit
 
 HEADER_BYTES = 16

@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
+from ..resources.common.settings import did_you_mean
 from .client_settings import ClientSettings, resolve
 from .output import FORMATS, Renderer, drop_stdout
-from .settings import did_you_mean
 
 if TYPE_CHECKING:
-    from ..transport.client import Client
+    from ..transport.client.api import Client
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ class Session:
 
     def client(self, *, timeout_s: float = 30.0) -> Client:
         """A client of the cluster; ``timeout_s`` is the default of ``--timeout``, in seconds."""
-        from ..transport.client import Client
+        from ..transport.client.api import Client
 
         return Client(
             self.settings.endpoints,

@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from ..raft.core.errors import ConfigurationError
-from .output import FORMATS
-from .settings import (
+from ..resources.common.settings import (
     BOOL,
     DURATION,
     NAME,
@@ -29,6 +28,7 @@ from .settings import (
     settings_of,
     show,
 )
+from .output import FORMATS
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
 

@@ -10,7 +10,7 @@ from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
 from ..raft.core.token import FencingToken, token_json
-from ..raft.node.members import configuration_json
+from ..raft.node.admin.members import configuration_json
 from ..raft.outbox.codec import (
     Activation,
     Cancel,
@@ -29,8 +29,8 @@ from ..raft.outbox.codec import (
 )
 from ..raft.outbox.transitions import Finding, Verdict
 from ..raft.values import json_or_text
+from ..resources.common.settings import format_duration
 from .output import token_text
-from .settings import format_duration
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 

@@ -9,18 +9,18 @@ from typing import Any, NamedTuple
 from ..raft.core.configuration import Configuration, decode_configuration
 from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.core.errors import NotFound, UnknownEntry
-from ..raft.node.applier import Applier
-from ..raft.node.members import configuration_json
-from ..raft.node.plainlog import PlainLog
+from ..raft.node.admin.members import configuration_json
+from ..raft.node.apply.machines import Applier
+from ..raft.node.apply.plain_log import PlainLog
 from ..raft.outbox.machine import OutboxMachine
 from ..raft.outbox.operation import OperationState
+from ..runtime.embedding.envelope import decode_envelope
 from ..storage.disk import RealDisk
 from ..storage.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.identity import read_identity
 from ..storage.reader import read_log
 from ..storage.snapshot_files import Owner, SnapshotFile
 from ..storage.snapshots import check_log_follows, find_newest, verified
-from .embedding.envelope import decode_envelope
 
 _EMBEDDED_MAGIC = b"fpm"
 """How the snapshot of an embedded state machine starts, in every format version."""

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import time
-import uuid
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any, Protocol
@@ -14,15 +11,7 @@ from ..raft.core.errors import CommandInvalid, OperationIdReused
 from ..raft.outbox.codec import Command
 from ..raft.ports import Answer, Wait
 from ..raft.values import InvalidValue, NotJson, parse, rounded
-from .settings import parse_duration
-
-
-def new_operation_id() -> str:
-    """A UUIDv7 (RFC 9562): it carries the time, so that an expired one is known from a new one."""
-    milliseconds = time.time_ns() // 1_000_000
-    random = int.from_bytes(os.urandom(10), "big")
-    value = (milliseconds & (1 << 48) - 1) << 80 | 7 << 76 | (random >> 68) << 64 | 2 << 62 | random & (1 << 62) - 1
-    return str(uuid.UUID(int=value))
+from ..resources.common.settings import parse_duration
 
 
 def parse_json(text: str) -> Any:

@@ -13,11 +13,11 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from ..raft.core.errors import FencepostError
+from ..resources.common.settings import did_you_mean
 from .app import Session, UsageProblem, run_async
-from .settings import did_you_mean
 
 if TYPE_CHECKING:
-    from ..transport.client import Client
+    from ..transport.client.api import Client
 
 _LOOKUP_S = 2.0
 """The longest that the check delays a submission or its exit."""

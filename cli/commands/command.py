@@ -16,7 +16,7 @@ from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer, token_text
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 PAGE = 500
 POLL_S = 0.1

@@ -9,9 +9,9 @@ from typing import Any
 import click
 
 from ...raft.core.errors import FencepostError
+from ...resources.common.settings import DURATION
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer, token_text
-from ..settings import DURATION
 from .parameters import SettingType
 from .status import STATUS_TIMEOUT_S, require_answer
 

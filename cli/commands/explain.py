@@ -7,10 +7,10 @@ import textwrap
 import click
 
 from ...raft.core.errors import NotFound
+from ...resources.common.settings import did_you_mean
 from ..app import FencepostCommand, current_session
 from ..explanations import EXPLANATIONS, describe
 from ..output import Column
-from ..settings import did_you_mean
 
 
 @click.command(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ...resources.common.settings import parse_address, parse_name
 from ...transport.address import is_wildcard
 from ..app import (
     FencepostCommand,
@@ -20,10 +21,9 @@ from ..app import (
     yes_option,
 )
 from ..output import Column, HalfDone
-from ..settings import parse_address, parse_name
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 CHANGE_TIMEOUT_S = 60.0
 """The default --timeout of a change, long enough for a new node to catch up."""

@@ -13,13 +13,13 @@ from typing import Any
 import click
 
 from ...raft.core.errors import ConfigurationError
+from ...resources.common.settings import parse_address, read_file_text
+from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, write_new
+from ...runtime.config import FileResourceConfiguration, NodeConfiguration, SqliteResourceConfiguration
+from ...runtime.config_file import load
 from ...transport.address import dialable
 from ..app import FencepostCommand, UsageProblem, current_session
-from ..config import FileResourceConfiguration, NodeConfiguration, SqliteResourceConfiguration
-from ..config_file import load
 from ..output import Column
-from ..settings import parse_address, read_file_text
-from .cluster import CLIENT_PORT_OFFSET, client_address, node_tables, write_new
 from .member import check_new_node, members_of
 
 OWN_TABLES = frozenset({"cluster", "node", "peers"})

@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
+from ...resources.common.settings import PAUSE, format_duration
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column
-from ..settings import PAUSE, format_duration
 from .parameters import SettingType
 
 _COLUMNS = (

@@ -12,14 +12,19 @@ from typing import Any
 import click
 
 from ...raft.core.errors import ConfigurationError, StorageError
+from ...resources.common.settings import format_duration
+from ...runtime.config import (
+    FileResourceConfiguration,
+    NodeConfiguration,
+    SqliteResourceConfiguration,
+    definitions_digest,
+)
+from ...runtime.config_file import load
+from ...runtime.definitions import check_definitions
 from ...storage.formatting import IDENTITY
 from ...storage.reader import load_identity
 from ..app import FencepostCommand, current_session, end_at_last, run_async
-from ..config import FileResourceConfiguration, NodeConfiguration, SqliteResourceConfiguration, definitions_digest
-from ..config_file import load
-from ..definitions import check_definitions
 from ..output import Column
-from ..settings import format_duration
 
 
 @click.command(
@@ -45,7 +50,7 @@ from ..settings import format_duration
 )
 @click.pass_context
 def start(ctx: click.Context, path: Path, overrides: tuple[str, ...]) -> None:
-    from ..logs import configure_logging
+    from ...runtime.logs import configure_logging
 
     render = current_session().render
     configuration = load(path, overrides=overrides)
@@ -55,7 +60,7 @@ def start(ctx: click.Context, path: Path, overrides: tuple[str, ...]) -> None:
     ends: list[threading.Timer] = []
 
     async def run() -> int:
-        from ..process import run_node
+        from ...runtime.process import run_node
 
         code = 1
         try:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..settings import Kind
+from ...resources.common.settings import Kind
 
 if TYPE_CHECKING:
     _ParamType = click.ParamType[Any]

@@ -30,8 +30,8 @@ from ..app import FencepostCommand, current_session, run_async
 @click.option("--check", is_flag=True, help="Read the file and end.")
 @click.pass_context
 def proxy(ctx: click.Context, path: Path, check: bool) -> None:
-    from ..logs import configure_logging
-    from ..proxy.settings import load_proxy
+    from ...runtime.logs import configure_logging
+    from ...runtime.proxy.settings import load_proxy
 
     render = current_session().render
     settings = load_proxy(path, os.environ)
@@ -45,7 +45,7 @@ def proxy(ctx: click.Context, path: Path, check: bool) -> None:
     )
 
     async def run() -> int:
-        from ..proxy.serving import run_proxy
+        from ...runtime.proxy.serving import run_proxy
 
         return await run_proxy(settings, os.environ)
 

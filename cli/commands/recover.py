@@ -11,10 +11,10 @@ from typing import Any
 import click
 
 from ...raft.core.configuration import Configuration
-from ...raft.node.members import configuration_json
+from ...raft.node.admin.members import configuration_json
+from ...runtime.logs import configure_logging
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
 from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
-from ..logs import configure_logging
 from ..offline import members_text
 from ..output import Column
 from .cluster import parse_nodes

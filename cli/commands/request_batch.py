@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ...raft.core.errors import FencepostError, NotFound, Outcome, WrongState
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 CONCURRENT_LANES = 16
 

@@ -16,6 +16,7 @@ import click
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
 from ...raft.core.errors import Busy, NoEndpoint, NoLeader
+from ...runtime.logs import configure_logging
 from ...storage.backup_files import (
     BackupDraft,
     BackupFile,
@@ -27,14 +28,13 @@ from ...storage.backup_files import (
 from ...storage.disk import RealDisk
 from ...storage.restoring import restore_directory, restored_configuration
 from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
-from ..logs import configure_logging
 from ..offline import committed_state, counts_of, label_json, members_text, read_contents
 from ..output import Column
 from .cluster import parse_nodes
 from .status import STATUS_TIMEOUT_S, statuses
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 SAVE_TIMEOUT_S = 30.0
 """The limit for each call; a large snapshot takes many."""

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...raft.core.errors import FencepostError, NoEndpoint, NoLeader
+from ...resources.common.settings import DURATION, format_duration
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer
-from ..settings import DURATION, format_duration
 from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
 from .parameters import SettingType
 from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 STATUS_TIMEOUT_S = 2.0
 """The limit for one round of queries, so that a frozen node does not use up the whole timeout."""

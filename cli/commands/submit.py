@@ -15,6 +15,7 @@ from ...raft.core.errors import CommandFailed, FencepostError, OutcomeUnknown
 from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Answer, Wait
 from ...raft.values import encode, json_or_text, suggested
+from ...runtime.operation_ids import new_operation_id
 from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
 from ..bulk.formats import records
 from ..bulk.journal import Journal
@@ -23,11 +24,11 @@ from ..bulk.rows import Fields, parse_row, read_ahead
 from ..bulk.run import BulkRun, Fate, Summary
 from ..input_files import open_source, read_payload, stdin_has_input
 from ..output import Column, Unended
-from ..payload import ReplayingRounded, new_operation_id, parse_json, parse_time
+from ..payload import ReplayingRounded, parse_json, parse_time
 from ..unknown_names import confirm_at_terminal, warning_if_unknown
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 PROBLEMS_SHOWN = 20
 STANDING_TIMEOUT_S = 1.0

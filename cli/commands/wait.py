@@ -11,15 +11,15 @@ import click
 
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ...raft.outbox.operation import TERMINAL, OperationState
+from ...resources.common.settings import did_you_mean
 from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
 from ..output import Column
-from ..settings import did_you_mean
 from .command import get_command
 from .member import is_responsive, members_of
 from .status import STATUS_TIMEOUT_S, require_leader, statuses
 
 if TYPE_CHECKING:
-    from ...transport.client import Client
+    from ...transport.client.api import Client
 
 POLL_S = 0.1
 ROUND_S = 3.0

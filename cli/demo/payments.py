@@ -14,11 +14,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, NamedTuple
 
+from ...jepsen.cluster.local import until
 from ...raft.core.errors import FencepostError
 from ...raft.outbox.codec import Command, canonical_json
 from ...raft.ports import Answer
-from ...transport.client import Client
-from ..local_cluster import until
+from ...transport.client.api import Client
 
 RESOURCE = "ledger"
 LEDGER_FILE = "ledger.db"

@@ -6,12 +6,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 
+from ...jepsen.cluster.logs import committed_entries
 from ...raft.core.token import FencingToken
-from ...raft.effects.resources.audit import check_ledger
-from ...raft.effects.resources.ledger import AcceptedOperation
 from ...raft.outbox.machine import OutboxMachine
 from ...raft.outbox.operation import Operation, OperationState
-from .evidence import Evidence, committed_entries, replay
+from ...resources.common.audit import check_ledger
+from ...resources.common.ledger import AcceptedOperation
+from .evidence import Evidence, replay
 
 PROBLEMS_SHOWN = 5
 

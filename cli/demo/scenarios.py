@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable
 
+from ...jepsen.cluster.local import Status, until
 from ...raft.core.errors import CheckFailed
-from ..local_cluster import Status, until
 from ..output import token_text
 from .payments import RESOURCE, THINK_S, Payment
 from .stage import Stage

@@ -9,11 +9,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from ...jepsen.cluster.local import LocalCluster, Status, until
+from ...jepsen.cluster.network import LocalNetwork
 from ...raft.core.errors import FencepostError
-from ...raft.effects.resources.audit import read_ledger
-from ...raft.effects.resources.ledger import AcceptedOperation, Refusal
-from ..local_cluster import LocalCluster, Status, until
-from ..local_network import LocalNetwork
+from ...resources.common.audit import read_ledger
+from ...resources.common.ledger import AcceptedOperation, Refusal
 from .narrator import Narrator, NodePicture, Picture
 from .payments import DEFINITIONS, LEDGER_FILE, RESOURCE, Payment, Payments
 

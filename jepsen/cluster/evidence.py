@@ -11,19 +11,19 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...cli.demo.evidence import committed_entries
-from ...cli.local_cluster import LocalCluster
 from ...raft.core.entry import Entry
 from ...raft.core.token import FencingToken
-from ...raft.effects.resources import postgres_audit
-from ...raft.effects.resources.audit import read_ledger
-from ...raft.effects.resources.ledger import Ledger
 from ...raft.outbox.codec import Command, canonical_json
 from ...raft.ports import Guarantee
+from ...resources.common.audit import read_ledger
+from ...resources.common.ledger import Ledger
+from ...resources.postgres import audit as postgres_audit
 from ...storage.disk import RealDisk
 from ...storage.identity import read_identity
 from ...storage.reader import read_log
 from .keyed_api import read_calls
+from .local import LocalCluster
+from .logs import committed_entries
 from .workload import DATABASE, FILE
 
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
 from ...raft.core.token import FencingToken
-from ...raft.effects.resources.audit import check_ledger
 from ...raft.outbox.codec import digest
 from ...raft.outbox.operation import Operation, OperationState
 from ...raft.ports import Guarantee
+from ...resources.common.audit import check_ledger
 from ..invariants.calls import effects_of
 from ..invariants.f1_token_order import TokenOrder
 from ..invariants.f2_effect_once import EffectOnce

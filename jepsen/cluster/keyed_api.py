@@ -119,7 +119,7 @@ async def main(port: int, path: Path) -> None:
 
 
 if __name__ == "__main__":
-    from ...cli.local_cluster import end_with_parent
+    from .local import end_with_parent
 
     end_with_parent(int(sys.argv[3]))
     asyncio.run(main(int(sys.argv[1]), Path(sys.argv[2])))

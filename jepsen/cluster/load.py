@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from ...raft.outbox.codec import Command
 from ...raft.ports import Answer
-from ...transport.client import Client
+from ...transport.client.api import Client
 
 PASSES_MAX = 5
 

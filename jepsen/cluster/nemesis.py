@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 from itertools import cycle
 from typing import Any
 
-from ...cli.local_cluster import LocalCluster, until
-from ...cli.local_network import LocalNetwork
 from ...raft.core.errors import CheckFailed, FencepostError
 from ...raft.core.token import FencingToken
-from ...transport.client import Client
+from ...transport.client.api import Client
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host
+from .local import LocalCluster, until
+from .network import LocalNetwork
 from .servers import Server
 from .workload import DATABASE, FILE
 

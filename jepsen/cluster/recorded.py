@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, cast
 
 from ...raft.core.entry import EntryKind
 from ...raft.core.token import FencingToken
-from ...raft.effects.resources.ledger import AcceptedOperation, ClaimRecord, Refusal
-from ...raft.effects.resources.memory import MemoryStore
 from ...raft.outbox.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
 from ...raft.outbox.transitions import Verdict
 from ...raft.ports import AttemptOutcome, AttemptStatus, Guarantee
+from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Refusal
 from ..invariants.ledger import Ledger
 from ..invariants.observed import Leadership
+from ..sim.memory_resource import MemoryStore
 from ..sim.resource import AttemptRecord, ResourceCall, ResourceSpec
 from .evidence import EffectRow, Evidence, KeyedCall, ResourceRecord
 from .keyed_api import payload_digest

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...cli.local_cluster import LocalCluster, node_command
-from ...cli.local_network import LocalNetwork
 from ...raft.core.entry import EntryKind
 from .evidence import Evidence, gather
 from .host import Host
 from .judge import ONCE, Verdict, judge
 from .load import Load
+from .local import LocalCluster, node_command
 from .nemesis import SCHEDULE, Faults, Nemesis
+from .network import LocalNetwork
 from .servers import ApiServer, PostgresServer
 from .workload import commands as make_commands
 from .workload import definitions

@@ -13,8 +13,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ...cli.local_cluster import until
 from ...raft.core.errors import ConfigurationError
+from .local import until
 
 STARTS_WITHIN_S = 60.0
 

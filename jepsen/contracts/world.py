@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...raft.effects.resources.python import ClaimHook, Handler, PythonEffect
 from ...raft.ports import Resource
+from ...resources.python.adapter import ClaimHook, Handler, PythonEffect
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.errors import FencepostError
-from ...raft.effects.resources.audit import check_ledger, read_ledger
 from ...raft.outbox.codec import Outcome, decode
+from ...resources.common.audit import check_ledger, read_ledger
 from ...storage.disk import Disk
 from ...storage.identity import DataDirectory
 from ...storage.log_store import FileLogStore

@@ -12,9 +12,9 @@ from random import Random
 
 from ...raft.core.errors import StorageError
 from ...raft.core.events import Persist
-from ...raft.effects.resources.sqlite import SqliteEffect, SqliteResource
-from ...raft.effects.resources.sqlite_connection import SqliteConnection
 from ...raft.ports import AttemptStatus
+from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
+from ...resources.sqlite.connection import SqliteConnection
 from ...storage import segments
 from ...storage.disk import Disk
 from ...storage.identity import DataDirectory

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from ...raft.core.configuration import Configuration
 from ...raft.core.errors import StorageCorrupt
-from ...raft.effects.resources.memory import MemoryStore
 from ...raft.ports import Guarantee
 from ...storage.identity import DataDirectory
 from ...storage.log_store import FileLogStore
@@ -26,6 +25,7 @@ from ..checkers import (
     violations,
 )
 from ..sim.jobs import Fate, Job
+from ..sim.memory_resource import MemoryStore
 from ..sim.node import CLUSTER_ID, DATA_DIRECTORY, SimNode
 from ..sim.resource import OutsideResource
 from .histories import History, Past, is_list, of_fence, of_log, of_nobody, of_registers, repeated

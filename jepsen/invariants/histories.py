@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import StaleLeader
-from ...raft.effects.resources.memory import MemoryStore
 from ...raft.outbox.codec import SUBMIT
 from ...raft.ports import AttemptStatus
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status
 from ..sim.jobs import Fate, Job, Kind
+from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall
 
 LOG = "log"

@@ -18,9 +18,9 @@ from ...raft.core.events import Durable, Effects, Event, Propose, Receive, Role,
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQuery, ClockReading, Message, StateDigest
 from ...raft.core.token import FencingToken
-from ...raft.effects.resources.memory import MemoryStore
 from ...raft.ports import Answer
 from ..sim.jobs import Invocation, Job, Reply
+from ..sim.memory_resource import MemoryStore
 from ..sim.observer import Observer
 from ..sim.resource import OutsideResource, ResourceCall
 from .acknowledged import Acknowledged

@@ -11,7 +11,7 @@ import hashlib
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.entry import EntryKind
-from ...raft.node.applier import Applier
+from ...raft.node.apply.machines import Applier
 from ...raft.outbox.machine import OutboxMachine
 from ..sim.registers import Registers
 

@@ -10,24 +10,24 @@ import hashlib
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-from ...cli.peer_addresses import PeerAddresses
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.events import Effects, Event, Role
 from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
 from ...raft.effects.coordinator import EffectsCoordinator
-from ...raft.node.applier import Applier
-from ...raft.node.commands import CommandCalls
-from ...raft.node.divergence import DivergenceWatch
+from ...raft.node.admin.commands import CommandCalls
+from ...raft.node.admin.members import MemberCalls
+from ...raft.node.admin.queries import NodeQueries
+from ...raft.node.admin.transfer import HandoverCalls
+from ...raft.node.apply.divergence import DivergenceWatch
+from ...raft.node.apply.machines import Applier
 from ...raft.node.entries import EntryReading
-from ...raft.node.handover import HandoverCalls
 from ...raft.node.loop import RaftLoop
-from ...raft.node.members import MemberCalls
-from ...raft.node.queries import NodeQueries
 from ...raft.node.service import ClientService
 from ...raft.node.snapshots import SnapshotKeeper
 from ...raft.outbox.machine import OutboxMachine
+from ...runtime.peer_addresses import PeerAddresses
 from ...storage.identity import DataDirectory
 from ...storage.log_store import FileLogStore
 from ...storage.recovery import Window

@@ -17,9 +17,9 @@ from ...raft.core.errors import FencepostError, ResourceUnavailable
 from ...raft.core.errors import Outcome as OutcomeOf
 from ...raft.core.token import FencingToken
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...raft.effects.resources.memory import Effect, FakeResource, MemoryStore
 from ...raft.ports import Attempt, AttemptOutcome, Guarantee
 from .loop import SimLoop
+from .memory_resource import Effect, FakeResource, MemoryStore
 from .settings import ResourceSettings
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, 
 from ..logs import get_logger
 from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.transitions import Verdict
-from ..outbox.wishes import waits_for_its_dispatch
 from ..ports import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Randomness, Resource
 from .authority import Authority
 from .batch import Batch, checked, in_parts, is_definite, text_of

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any, Protocol, runtime_checkable
 
+from ...resources.common.ledger import StoredFence
 from ..core.errors import CommandInvalid, NotLeader, WrongCluster
 from ..core.token import FencingToken, token_json
 from ..logs import get_logger
 from ..ports import Resource
 from .authority import Authority
-from .resources.ledger import StoredFence
 
 _log = get_logger(__name__)
 

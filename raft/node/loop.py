@@ -38,13 +38,13 @@ from ..core.step import Raft
 from ..logs import get_logger
 from ..measures import Seconds
 from ..ports import Clock, LogStore
-from .applier import Applier
-from .carrying import EffectsCarrier
-from .divergence import DivergenceWatch
-from .gathering import Gathering
+from .apply.divergence import DivergenceWatch
+from .apply.machines import Applier
 from .observers import LoopObserver
+from .proposals import Gathering
 from .questions import STOPPED, ChangeQuestion, ChangeSink, Questions, TransferQuestion
 from .requests import ReadSink, TransferSink
+from .step_executor import EffectsCarrier
 from .timer import LoopTimer
 from .waiters import ProposalSink
 

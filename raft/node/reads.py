@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 from ..core.errors import CommandInvalid, FencepostError, NotLeader
-from .calls import not_leader
+from .admin.calls import not_leader
 from .loop import RaftLoop
 
 T = TypeVar("T")

@@ -16,8 +16,8 @@ from ..outbox.codec import PAYLOAD_BYTES_MAX, decode_submission, digest
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
-from .calls import Query, SlowQuery, request_failure
-from .desk import CallDesk
+from .admin.calls import Query, SlowQuery, request_failure
+from .admin.router import CallDesk
 from .loop import RaftLoop
 from .observers import Onlooker
 from .reads import LocalReads

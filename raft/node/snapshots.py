@@ -28,7 +28,7 @@ from ..core.events import (
 from ..core.messages import Message
 from ..logs import get_logger
 from ..ports import SnapshotStore
-from .applier import Applier, PreparedState
+from .apply.machines import Applier, PreparedState
 from .runner import BlockingRunner, Completion
 
 _LOG = get_logger("fencepost.node")

@@ -33,6 +33,7 @@ from .codec import (
     digest,
 )
 from .operation import HistoryRow, Operation, OperationState
+from .operator_requests import Wishes
 from .retention import Retaining
 from .snapshot import load
 from .state import ActivationRecord, ElectionRecord, OutboxState
@@ -47,7 +48,6 @@ from .state_digest import (
     sum_of,
 )
 from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger, Verdict
-from .wishes import Wishes
 
 __all__ = ["HISTORY_ROWS_MAX", "Expired", "OutboxMachine", "SubmitResult"]
 

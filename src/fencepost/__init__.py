@@ -20,16 +20,6 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 __version__ = "0.1.0"
 
 if TYPE_CHECKING:
-    from .cli.embedding.codec import Codec
-    from .cli.embedding.definitions import Retry
-    from .cli.embedding.effects import Effect
-    from .cli.embedding.envelope import Retention
-    from .cli.embedding.handle import Handle
-    from .cli.embedding.machine import StateMachine
-    from .cli.embedding.node import Node
-    from .cli.embedding.outbox import Outbox
-    from .cli.embedding.settings import NodeSettings
-    from .cli.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
     from .raft.core.errors import (
         Busy,
         ChangeRefused,
@@ -67,7 +57,6 @@ if TYPE_CHECKING:
     )
     from .raft.core.token import FencingToken
     from .raft.effects.handlers import ClaimContext, EffectContext, Permanent, Retryable
-    from .raft.effects.resources.python import PythonEffect, PythonResource
     from .raft.outbox.codec import Command
     from .raft.ports import (
         Answer,
@@ -83,8 +72,19 @@ if TYPE_CHECKING:
         Wait,
     )
     from .raft.values import ExactNumber
-    from .transport.client import Client
-    from .transport.client_sync import SyncClient
+    from .resources.python.adapter import PythonEffect, PythonResource
+    from .runtime.embedding.codec import Codec
+    from .runtime.embedding.definitions import Retry
+    from .runtime.embedding.effects import Effect
+    from .runtime.embedding.envelope import Retention
+    from .runtime.embedding.handle import Handle
+    from .runtime.embedding.machine import StateMachine
+    from .runtime.embedding.node import Node
+    from .runtime.embedding.outbox import Outbox
+    from .runtime.embedding.settings import NodeSettings
+    from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
+    from .transport.client.api import Client
+    from .transport.client.sync import SyncClient
 
 __all__ = [
     "Answer",
@@ -163,38 +163,38 @@ _HOMES = {
     "Answer": "raft.ports",
     "AnswerStatus": "raft.ports",
     "Answered": "raft.ports",
-    "Applied": "cli.embedding.values",
+    "Applied": "runtime.embedding.values",
     "Attempt": "raft.ports",
     "AttemptOutcome": "raft.ports",
     "AttemptStatus": "raft.ports",
     "ClaimContext": "raft.effects.handlers",
-    "Client": "transport.client",
-    "Codec": "cli.embedding.codec",
+    "Client": "transport.client.api",
+    "Codec": "runtime.embedding.codec",
     "Command": "raft.outbox.codec",
-    "Committed": "cli.embedding.values",
-    "Effect": "cli.embedding.effects",
+    "Committed": "runtime.embedding.values",
+    "Effect": "runtime.embedding.effects",
     "EffectContext": "raft.effects.handlers",
     "ExactNumber": "raft.values",
     "Fence": "raft.ports",
     "FencingToken": "raft.core.token",
     "Found": "raft.ports",
     "Guarantee": "raft.ports",
-    "Handle": "cli.embedding.handle",
-    "Leadership": "cli.embedding.values",
-    "LogEntry": "cli.embedding.values",
-    "Node": "cli.embedding.node",
-    "NodeSettings": "cli.embedding.settings",
-    "NodeStatus": "cli.embedding.values",
-    "Outbox": "cli.embedding.outbox",
+    "Handle": "runtime.embedding.handle",
+    "Leadership": "runtime.embedding.values",
+    "LogEntry": "runtime.embedding.values",
+    "Node": "runtime.embedding.node",
+    "NodeSettings": "runtime.embedding.settings",
+    "NodeStatus": "runtime.embedding.values",
+    "Outbox": "runtime.embedding.outbox",
     "Permanent": "raft.effects.handlers",
-    "PythonEffect": "raft.effects.resources.python",
-    "PythonResource": "raft.effects.resources.python",
+    "PythonEffect": "resources.python.adapter",
+    "PythonResource": "resources.python.adapter",
     "Resource": "raft.ports",
-    "Retention": "cli.embedding.envelope",
-    "Retry": "cli.embedding.definitions",
+    "Retention": "runtime.embedding.envelope",
+    "Retry": "runtime.embedding.definitions",
     "Retryable": "raft.effects.handlers",
-    "StateMachine": "cli.embedding.machine",
-    "SyncClient": "transport.client_sync",
+    "StateMachine": "runtime.embedding.machine",
+    "SyncClient": "transport.client.sync",
     "Wait": "raft.ports",
 }
 """Where a public name lives, if not in ``raft.core.errors``."""

@@ -6,7 +6,7 @@ from typing import Any
 
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, change_simply
 from fencepost.raft.core.errors import ChangeRefused, NotCaughtUp, NotLeader, TransferRefused
-from fencepost.raft.node.members import configuration_json
+from fencepost.raft.node.admin.members import configuration_json
 
 
 class FakeMembers:

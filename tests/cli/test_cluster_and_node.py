@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-import fencepost.cli.process
+import fencepost.runtime.process
 from fencepost.cli.client_settings import resolve
-from fencepost.cli.config import NodeConfiguration
 from fencepost.raft.core.errors import StorageFull
+from fencepost.runtime.config import NodeConfiguration
 from fencepost.storage.identity import DataDirectory
 
+from ..runtime.test_config import GOOD, LEDGER
 from .running import run, run_json
-from .test_config import GOOD, LEDGER
 
 
 def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,7 +28,7 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
             raise StorageFull("no room")
         return 8
 
-    monkeypatch.setattr(fencepost.cli.process, "run_node", run_node)
+    monkeypatch.setattr(fencepost.runtime.process, "run_node", run_node)
     config = ("node", "start", "--config", f"{tmp_path}/n1.toml")
     assert run(*config, "--set", "raft.heartbeat=20ms").exit_code == 8
     assert started[0].raft.heartbeat_ns == 20_000_000

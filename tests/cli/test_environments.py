@@ -8,11 +8,11 @@ import pytest
 
 from fencepost.cli.client_settings import resolve
 from fencepost.cli.commands.member_file import shared_tables
-from fencepost.cli.config_file import load
 from fencepost.raft.core.errors import ConfigurationError
+from fencepost.runtime.config_file import load
 
+from ..runtime.test_config import GOOD, LEDGER
 from .running import PROGRAM, environment, run
-from .test_config import GOOD, LEDGER
 
 SCHEMA = "-- Zürich\nCREATE TABLE t(a)\n"
 RESOURCES = LEDGER.replace("path =", 'schema = "@schema.sql"\npath =')

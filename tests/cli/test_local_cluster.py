@@ -8,10 +8,10 @@ import socket
 
 import pytest
 
-from fencepost.cli import local_cluster
-from fencepost.cli.commands.cluster import CLIENT_PORT_OFFSET
-from fencepost.cli.local_cluster import free_peer_addresses
+from fencepost.jepsen.cluster import local as local_cluster
+from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.core.errors import ConfigurationError
+from fencepost.runtime.cluster_files import CLIENT_PORT_OFFSET
 
 
 def unused_below_ephemeral() -> int:

@@ -14,21 +14,21 @@ from typing import Any
 import click
 import pytest
 
-import fencepost.cli.process
-import fencepost.cli.proxy.serving
+import fencepost.runtime.process
+import fencepost.runtime.proxy.serving
 from fencepost.cli.app import FencepostCommand, FencepostGroup
-from fencepost.cli.config import NodeConfiguration
 from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.main import fencepost as root
-from fencepost.cli.proxy.settings import ProxySettings
 from fencepost.jepsen.crashes.real import live_on
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import FencepostError
+from fencepost.runtime.config import NodeConfiguration
+from fencepost.runtime.proxy.settings import ProxySettings
 
+from ..runtime.test_config import GOOD, LEDGER
 from .directories import make_backup, make_directory
 from .fake_cluster import CLUSTER, FakeCluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json, start
-from .test_config import GOOD, LEDGER
 
 
 def every_command() -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -116,8 +116,8 @@ def test_help_opens_with_two_examples_that_work(
         started.append(settings)
         return 0
 
-    monkeypatch.setattr(fencepost.cli.process, "run_node", run_node)
-    monkeypatch.setattr(fencepost.cli.proxy.serving, "run_proxy", run_proxy)
+    monkeypatch.setattr(fencepost.runtime.process, "run_node", run_node)
+    monkeypatch.setattr(fencepost.runtime.proxy.serving, "run_proxy", run_proxy)
     examples = examples_of(path)
     assert len(examples) == 2
     for example in examples:
@@ -236,7 +236,7 @@ def test_a_bug_is_1_and_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def every_error() -> Iterator[type[FencepostError]]:
     """Every error class of the package, those of the parts included."""
-    for module in ("raft.effects.handlers", "transport.client", "transport.peers", "storage.log_store"):
+    for module in ("raft.effects.handlers", "transport.client.api", "transport.peers", "storage.log_store"):
         __import__(f"fencepost.{module}")
     stack: list[type[FencepostError]] = [FencepostError]
     while stack:

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from fencepost.cli.commands.member_file import shared_tables
-from fencepost.cli.config_file import load
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import ConfigurationError
+from fencepost.runtime.config_file import load
 
+from ..runtime.test_config import GOOD, LEDGER
 from .fake_cluster import FakeCluster
 from .running import run, run_json
-from .test_config import GOOD, LEDGER
 
 SHARED = (
     "# how patient we are\n[raft]\nheartbeat = '50ms'  # a comment\n\n" + LEDGER + "\n# [resources.later]\n# kind = 1\n"

@@ -12,7 +12,7 @@ import pytest
 
 from fencepost.cli.commands.member import consequences
 from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.node.members import configuration_json
+from fencepost.raft.node.admin.members import configuration_json
 
 from .fake_cluster import FakeCluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import example, given, settings
 
 from fencepost import Client, Command, CommandInvalid, OperationIdReused, Outbox
-from fencepost.cli.local_cluster import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.values import DEPTH_MAX, dumps, parse
 from tests.embedding.support import Embedded
 from tests.strategies import exact, json_texts

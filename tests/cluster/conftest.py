@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster
 
 from .support import FAST, LEDGER
 

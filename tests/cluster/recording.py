@@ -14,8 +14,6 @@ from fencepost.jepsen.cluster.evidence import Evidence, FenceSample, KeyedCall, 
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import StaleLeader
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.resources.audit import read_ledger
-from fencepost.raft.effects.resources.sqlite import SqliteEffect, SqliteResource
 from fencepost.raft.outbox.codec import (
     Activation,
     Command,
@@ -29,6 +27,8 @@ from fencepost.raft.outbox.codec import (
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.transitions import Verdict
 from fencepost.raft.ports import Attempt, Guarantee
+from fencepost.resources.common.audit import read_ledger
+from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
 
 FIRST, SECOND = FencingToken(1, 1), FencingToken(1, 2)
 HOLDERS = {FIRST: "n1/a1b2/1/77", SECOND: "n2/c3d4/1/78"}

@@ -13,22 +13,23 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from fencepost.cli.demo.evidence import committed_entries, replay
-from fencepost.cli.local_cluster import LocalCluster, node_command
+from fencepost.cli.demo.evidence import replay
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.logs import committed_entries
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.effects.resources.audit import check_ledger, read_ledger
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.plainlog import PlainLog
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answer, Wait
+from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.identity import DataDirectory, read_identity
 from fencepost.storage.reader import read_log
 from fencepost.storage.snapshots import FileSnapshotStore
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 
 from ..cli.running import environment
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, node_command, until
+from fencepost.jepsen.cluster.local import LocalCluster, node_command, until
 from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.effects.resources.audit import read_ledger
+from fencepost.resources.common.audit import read_ledger
 
 from .support import audit, credit, unfinished
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.servers
 
 STOP_ONCE = """
 import os, pathlib, time
-from fencepost.raft.effects.resources import sqlite
+from fencepost.resources.sqlite import adapter as sqlite
 resource = sqlite.SqliteResource
 marker = pathlib.Path({marker!r})
 def stop_once(attempts):

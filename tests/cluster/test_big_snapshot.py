@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 

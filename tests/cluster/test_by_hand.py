@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.local_cluster import free_peer_addresses, node_command
+from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 
 from ..cli.running import environment
 from ..waiting import eventually_async

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.errors import FencepostError, Outcome
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 
 from .support import audit, credit
 

@@ -9,10 +9,10 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.resources.audit import read_ledger
+from fencepost.resources.common.audit import read_ledger
 
 from .support import FAST, LEDGER, NODES, credit, endpoints, fencepost, read_table
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 
 from .support import LEDGER, Load, audit, endless, endpoints, fencepost
 

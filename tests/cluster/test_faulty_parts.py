@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, Status, node_command, until
+from fencepost.jepsen.cluster.local import LocalCluster, Status, node_command, until
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.outbox.codec import Command
 
@@ -43,7 +43,7 @@ def raises(owner, method, name):
 
 RAISING = """
 from fencepost.raft.effects.dispatcher import Dispatcher
-from fencepost.raft.node.applier import Applier
+from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.service import ClientService
 from fencepost.storage.log_store import FileLogStore
 from fencepost.transport.peer_link import PeerLink
@@ -64,7 +64,7 @@ before(RealFile, "sync_data", hang)
 """
 
 BLOCKED_LOOP = """
-from fencepost.raft.node.queries import NodeQueries
+from fencepost.raft.node.admin.queries import NodeQueries
 methods = NodeQueries.methods
 def with_a_blocking_one(self):
     def block(parameters):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.storage.reader import read_log
 
 from .support import FAST, LEDGER, credit, endpoints, fencepost

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 

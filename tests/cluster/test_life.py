@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, node_command, until
+from fencepost.jepsen.cluster.local import LocalCluster, node_command, until
 
 from ..cli.running import run
 from .support import FAST, fencepost

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.core.errors import FencepostError, Outcome
 from fencepost.raft.outbox.codec import Command
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 
 from .support import FAST, LEDGER, Load, Ran, audit, credit, endless, endpoints, fencepost, unfinished
 

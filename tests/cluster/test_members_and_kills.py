@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.core.errors import FencepostError
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 
 from .support import FAST, LEDGER, Load, audit, endless
 from .test_members import SMALL

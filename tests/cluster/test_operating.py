@@ -8,10 +8,10 @@ import subprocess
 import pytest
 
 from fencepost import Node, NodeSettings
-from fencepost.cli.commands.cluster import client_address
-from fencepost.cli.local_cluster import free_peer_addresses, node_command, until
+from fencepost.jepsen.cluster.local import free_peer_addresses, node_command, until
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
+from fencepost.runtime.cluster_files import client_address
 
 from .support import FAST, LEDGER, credit, fencepost
 

@@ -26,9 +26,9 @@ pytestmark = [pytest.mark.servers, pytest.mark.endure]
 OFTEN_S = (0.5, 1.5)
 
 NO_MEMORY = """
-from fencepost.raft.effects.resources import sqlite_tables
+from fencepost.resources.sqlite import tables as sqlite_tables
 sqlite_tables.SCHEMA = tuple(text.replace("CREATE UNIQUE INDEX", "CREATE INDEX") for text in sqlite_tables.SCHEMA)
-from fencepost.raft.effects.resources import sqlite
+from fencepost.resources.sqlite import adapter as sqlite
 sqlite.SqliteResource._known = lambda self, connection, attempts: {}
 """
 

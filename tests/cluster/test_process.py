@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from fencepost.cli.local_cluster import node_command, until
+from fencepost.jepsen.cluster.local import node_command, until
 from fencepost.transport.address import parse_address
 
 from ..transport.test_listener import HELLO, bodies
@@ -66,7 +66,9 @@ async def test_connections_on_every_port_leave_descriptors_for_the_log(make_clus
 
 @pytest.mark.parametrize("reader", ["", "os.close(reader)"], ids=["stuck", "gone"])
 async def test_a_node_serves_and_stops_while_its_log_is_not_read(make_cluster, reader):
-    prelude = "import os, fencepost.cli.stderr as s; s.QUEUED_BYTES_MAX = 1000; reader, w = os.pipe(); os.dup2(w, 2)\n"
+    prelude = (
+        "import os, fencepost.runtime.stderr as s; s.QUEUED_BYTES_MAX = 1000; reader, w = os.pipe(); os.dup2(w, 2)\n"
+    )
     cluster, http = with_http(make_cluster, prelude + reader)
     await cluster.ready()
     async with cluster.client() as client:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import FencepostError, Outcome, StorageError
 from fencepost.raft.core.events import Persist

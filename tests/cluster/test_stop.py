@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.outbox.operation import OperationState
 

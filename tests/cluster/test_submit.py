@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, free_peer_addresses, until
+from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, until
 from fencepost.raft.core.errors import FencepostError
 
 from .support import Ran, endpoints, fencepost, read_table, start_fencepost

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from fencepost.cli.local_cluster import node_command, until
+from fencepost.jepsen.cluster.local import node_command, until
 
 from .support import credit
 

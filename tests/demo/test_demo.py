@@ -14,11 +14,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from fencepost.cli.demo.command import run
-from fencepost.cli.demo.evidence import Evidence, committed_entries, committed_index, replay
+from fencepost.cli.demo.evidence import Evidence, replay
 from fencepost.cli.demo.narrator import PlainNarrator
 from fencepost.cli.demo.proof import Finding, failures, prove
-from fencepost.cli.local_cluster import node_command
 from fencepost.cli.output import Renderer
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.cluster.logs import committed_entries, committed_index
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import CheckFailed
 from fencepost.raft.core.token import FencingToken
@@ -31,13 +32,13 @@ pytestmark = pytest.mark.servers
 NODES = ("n1", "n2", "n3")
 
 NO_FENCE = """
-from fencepost.raft.effects.resources import sqlite
+from fencepost.resources.sqlite import adapter as sqlite
 # Whatever token comes is stored and passes.
 sqlite.check_fence = lambda name, stored, cluster, token, holder: stored is None or token != stored.token
 """
 
 QUIET_FENCE = """
-from fencepost.raft.effects.resources import sqlite
+from fencepost.resources.sqlite import adapter as sqlite
 # The fence still only rises, and lets a lower token pass.
 sqlite.check_fence = lambda name, stored, cluster, token, holder: stored is None or token > stored.token
 """
@@ -45,9 +46,9 @@ sqlite.check_fence = lambda name, stored, cluster, token, holder: stored is None
 NO_DEDUPE = """
 import os
 os.environ["FENCEPOST_RAFT_ELECTION_TIMEOUT"] = "500ms"  # Four elections: this one would be last to end.
-from fencepost.raft.effects.resources import sqlite_tables
+from fencepost.resources.sqlite import tables as sqlite_tables
 sqlite_tables.SCHEMA = tuple(text.replace("CREATE UNIQUE INDEX", "CREATE INDEX") for text in sqlite_tables.SCHEMA)
-from fencepost.raft.effects.resources import sqlite
+from fencepost.resources.sqlite import adapter as sqlite
 sqlite.SqliteResource._known = lambda self, connection, attempts: {}
 """
 

@@ -10,9 +10,9 @@ from fencepost.raft.core.errors import Outcome, ResourceUnavailable, WrongCluste
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.activation import StageClock
 from fencepost.raft.effects.authority import Authority
-from fencepost.raft.effects.resources.ledger import StoredFence
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
+from fencepost.resources.common.ledger import StoredFence
 
 from ..node.world import ELECTION_S, ResourceSpec, SimNode, World
 

@@ -25,7 +25,7 @@ from fencepost import (
     Retryable,
     TransferRefused,
 )
-from fencepost.cli.local_cluster import free_peer_addresses
+from fencepost.jepsen.cluster.local import free_peer_addresses
 from tests.waiting import eventually_async
 
 

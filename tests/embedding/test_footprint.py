@@ -78,7 +78,7 @@ def loaded(program: str) -> set[str]:
 def test_the_front_door_loads_no_command_line_and_no_library_of_a_resource() -> None:
     """structlog loads rich by itself where that is installed; nothing of ours does."""
     modules = loaded("from fencepost import *")
-    assert "fencepost.cli.embedding.node" in modules
+    assert "fencepost.runtime.embedding.node" in modules
     unwanted = {"click", "uvloop", "asyncpg", "redis", "starlette", "uvicorn", "fastapi", "prometheus_client"}
     assert not {name for name in modules if name.partition(".")[0] in unwanted}
     ours = {name for name in modules if name.startswith(("fencepost.cli.", "fencepost.jepsen"))}

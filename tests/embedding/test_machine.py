@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from fencepost import ConfigurationError, Retention
-from fencepost.cli.embedding.codec import MsgpackCodec, checked, codecs_of
-from fencepost.cli.embedding.dedupe import Ids, Remembered
-from fencepost.cli.embedding.envelope import Envelope, Status, Verdict, decode_verdict, encode_envelope
-from fencepost.cli.embedding.machine import RESULT_BYTES_MAX, EmbeddedMachine
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown, UnknownEntry
-from fencepost.raft.node.applier import Discardable, PreparingMachine
-from fencepost.raft.node.plainlog import PlainLog
+from fencepost.raft.node.apply.machines import Discardable, PreparingMachine
+from fencepost.raft.node.apply.plain_log import PlainLog
+from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
+from fencepost.runtime.embedding.dedupe import Ids, Remembered
+from fencepost.runtime.embedding.envelope import Envelope, Status, Verdict, decode_verdict, encode_envelope
+from fencepost.runtime.embedding.machine import RESULT_BYTES_MAX, EmbeddedMachine
 
 from .support import Add, Counters
 

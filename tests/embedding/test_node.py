@@ -27,8 +27,8 @@ from fencepost import (
     OutcomeUnknown,
     Retention,
 )
-from fencepost.cli.config import OutboxConfiguration
-from fencepost.cli.embedding.settings import configuration_of
+from fencepost.runtime.config import OutboxConfiguration
+from fencepost.runtime.embedding.settings import configuration_of
 from tests.waiting import eventually_async
 
 from .support import Add, Counters, Embedded

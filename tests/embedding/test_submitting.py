@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.embedding.submitting import Submissions
 from fencepost.raft.core.errors import ClusterMismatch, FencepostError, OperationIdReused, OutcomeUnknown
 from fencepost.raft.core.events import Role
 from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.runtime.embedding.submitting import Submissions
 
 
 class LeaderThatIsReplaced:

@@ -11,12 +11,13 @@ from typing import Any
 
 import click
 
-from fencepost.cli import client_settings, config, config_file
+from fencepost.cli import client_settings
 from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.main import fencepost as root
-from fencepost.cli.proxy.settings import ProxySettings
-from fencepost.cli.settings import Setting, format_duration, format_size, settings_of
+from fencepost.resources.common.settings import Setting, format_duration, format_size, settings_of
+from fencepost.runtime import config, config_file
+from fencepost.runtime.proxy.settings import ProxySettings
 
 from . import facts
 from .tree import ROOT

@@ -24,7 +24,7 @@ RUN_AGAINST_WHEEL = (
 
 STEP_TIMEOUT_S = 240
 
-OWNERS_MODULES = ("raft", "storage", "transport", "cli", "jepsen", "tests")
+OWNERS_MODULES = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen", "tests")
 """Names that an owner may well use himself."""
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from fencepost.cli.local_cluster import LocalCluster, until
 from fencepost.jepsen.cluster.keyed_api import read_calls
+from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.jepsen.cluster.servers import ApiServer, PostgresServer
 
 from .test_wheel import owner, wheel

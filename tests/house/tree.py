@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src" / "fencepost"
-FOLDERS = ("raft", "storage", "transport", "cli", "jepsen")
+FOLDERS = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen")
 """The real folders behind the links in src/fencepost."""
 
 FRONT_DOORS = ("__init__.py", "testing.py")

@@ -14,6 +14,7 @@ import pytest
 from fencepost.jepsen.invariants import PropertyViolated, all_properties, final_scan
 from fencepost.jepsen.proof.planting import planted
 from fencepost.jepsen.sim.load import Load, LoadSettings
+from fencepost.jepsen.sim.memory_resource import FakeResource
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.settings import ResourceSettings
 from fencepost.jepsen.sim.world import World
@@ -24,11 +25,10 @@ from fencepost.raft.core.state import RaftState
 from fencepost.raft.effects.authority import Authority
 from fencepost.raft.effects.coordinator import EffectsCoordinator
 from fencepost.raft.effects.dispatcher import Dispatcher
-from fencepost.raft.effects.resources import ledger
-from fencepost.raft.effects.resources.memory import FakeResource
-from fencepost.raft.node.carrying import EffectsCarrier
 from fencepost.raft.node.service import _SubmissionSink
+from fencepost.raft.node.step_executor import EffectsCarrier
 from fencepost.raft.outbox import snapshot
+from fencepost.resources.common import ledger
 from fencepost.storage.segments import ActiveSegment
 
 from .scene import MILLISECOND, SECOND, come_to_rest, scene

@@ -9,11 +9,11 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar, cast
 
 from fencepost.jepsen.cores.disk import Disk
+from fencepost.jepsen.sim.memory_resource import FakeResource
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.resources.memory import FakeResource
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee, Resource
 
 from .virtual_time import VirtualTimeLoop

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fencepost.raft.core.options import MILLISECOND, Options
-from fencepost.raft.node import queries
+from fencepost.raft.node.admin import queries
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait

@@ -9,11 +9,11 @@ import pytest
 
 from fencepost.raft.core.configuration import decode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.backup import IDLE_S, PART_BYTES, SESSIONS_MAX
-from fencepost.raft.node.log_calls import PAGE_ENTRIES
-from fencepost.raft.node.plainlog import PlainLog
-from fencepost.raft.node.reading import ReadingCalls
+from fencepost.raft.node.admin.backup import IDLE_S, PART_BYTES, SESSIONS_MAX
+from fencepost.raft.node.admin.export import ReadingCalls
+from fencepost.raft.node.admin.log import PAGE_ENTRIES
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Wait
 

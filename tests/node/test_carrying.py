@@ -29,10 +29,10 @@ from fencepost.raft.core.events import (
 from fencepost.raft.core.log import RaftLog
 from fencepost.raft.core.messages import InstallSnapshot, Message, TimeoutNow
 from fencepost.raft.core.step import NEVER, Raft
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.carrying import EffectsCarrier
+from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.raft.node.snapshots import SnapshotKeeper
+from fencepost.raft.node.step_executor import EffectsCarrier
 
 from ..core.planting import planted
 from .process import ProcessLoop, SimClock, SimLogStore, as_event_loop

@@ -9,9 +9,9 @@ import pytest
 
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.node import digests
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.digests import DigestLedger, Finding, Standing
+from fencepost.raft.node.apply import digests
+from fencepost.raft.node.apply.digests import DigestLedger, Finding, Standing
+from fencepost.raft.node.apply.machines import Applier
 
 from ..core.planting import planted
 

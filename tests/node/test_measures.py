@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.raft.effects.handlers import Permanent, Retryable
 from fencepost.raft.effects.policy import RetryPolicy
-from fencepost.raft.node.happenings import HAPPENINGS_KEPT
+from fencepost.raft.node.events import HAPPENINGS_KEPT
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
@@ -19,7 +19,7 @@ def happened(node: SimNode) -> list[tuple[str, Any]]:
     """By the name of what happened, and what it was about."""
     return [
         (row["event"], row.get("leader") or row.get("target") or row["resource"] or row.get("reason"))
-        for row in node.happenings.since(0)
+        for row in node.events.since(0)
     ]
 
 
@@ -154,7 +154,7 @@ def test_dispatch_and_outcome_of_one_batch_are_one_end() -> None:
         assert all(node.measures.ended == {"ledger": {OperationState.SUCCEEDED: 1}} for node in world.up())
 
 
-# -- happenings -------------------------------------------------------------------------------------
+# -- events -------------------------------------------------------------------------------------
 
 
 def test_a_node_remembers_whom_it_followed_what_it_was_refused_and_who_was_a_member() -> None:
@@ -175,7 +175,7 @@ def test_a_node_remembers_whom_it_followed_what_it_was_refused_and_who_was_a_mem
         assert names.index("leads") < names.index("stopped-leading") < names.index("follows")
         assert ("leads", "elected") in happened(successor)
         world.reply(successor, "member.add", node="n4", address="n4:7001", learner=True)
-        row = successor.happenings.since(0)[-1]
+        row = successor.events.since(0)[-1]
         assert (row["event"], row["learners"]) == ("members", ["n4"])
         body = world.reply(successor, "events", after_number=row["number"] - 1)
         assert body["happened"] == [row]
@@ -198,7 +198,7 @@ def test_the_oldest_are_forgotten() -> None:
         node = world.active_leader()
         for number in range(HAPPENINGS_KEPT + 5):
             node.effects.stale_refusals["ledger"] = number + 1
-            node.happenings.before_turn_ends(0)
-        found = node.happenings.since(0)
+            node.events.before_turn_ends(0)
+        found = node.events.since(0)
         assert len(found) == HAPPENINGS_KEPT
         assert [row["number"] for row in found] == list(range(found[0]["number"], found[-1]["number"] + 1))

@@ -14,15 +14,15 @@ from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.effects.queue import DispatchQueue
 from fencepost.raft.effects.runtime import GuardedRuntime
 from fencepost.raft.effects.tenure import Tenure
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.carrying import EffectsCarrier
-from fencepost.raft.node.handover import _Transfer
+from fencepost.raft.node.admin.members import _Drive
+from fencepost.raft.node.admin.transfer import _Transfer
+from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import RaftLoop
-from fencepost.raft.node.members import _Drive
 from fencepost.raft.node.reads import LocalReads, _Asked
 from fencepost.raft.node.requests import Reads, Transfers
 from fencepost.raft.node.service import ClientService, _SubmissionSink
 from fencepost.raft.node.snapshots import SnapshotKeeper
+from fencepost.raft.node.step_executor import EffectsCarrier
 from fencepost.raft.node.waiters import Waiters
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Guarantee

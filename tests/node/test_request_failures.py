@@ -3,7 +3,8 @@
 import pytest
 
 from fencepost.raft.core.errors import Outcome
-from fencepost.raft.node import members, service
+from fencepost.raft.node import service
+from fencepost.raft.node.admin import members
 from fencepost.raft.ports import AnswerStatus, Wait
 
 from .world import World

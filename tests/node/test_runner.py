@@ -14,7 +14,7 @@ from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Event, ReadChunk, SnapshotReceived, SnapshotTaken, StoreChunk
 from fencepost.raft.core.messages import InstallSnapshot, Message
-from fencepost.raft.node.applier import Applier
+from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.runner import Completion, ThreadRunner
 from fencepost.raft.node.snapshots import SnapshotKeeper
 

@@ -11,8 +11,8 @@ import pytest
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import FencepostError, StorageCorrupt, StorageFormatUnknown, UnknownEntry
 from fencepost.raft.node import snapshot_format
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.plainlog import PlainLog
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.machine import OutboxMachine

@@ -11,7 +11,7 @@ from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import EntryKind, Snapshot
 from fencepost.raft.core.events import ReadChunk, SnapshotReceived, SnapshotTaken, StoreChunk
 from fencepost.raft.core.messages import InstallSnapshot
-from fencepost.raft.node.applier import Applier
+from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.runner import Completion
 from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.raft.outbox import capture, snapshot

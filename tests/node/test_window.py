@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.raft.core.errors import NotFound, StorageCorrupt
 from fencepost.raft.core.events import SnapshotNotTaken
-from fencepost.raft.node import applying
+from fencepost.raft.node.apply import backlog as applying
 from fencepost.raft.ports import AnswerStatus, Wait
 
 from .world import OPTIONS, FakeConnection, SimNode, World

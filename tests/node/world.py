@@ -15,6 +15,7 @@ from typing import Any
 
 from structlog.testing import capture_logs
 
+from fencepost.jepsen.sim.memory_resource import Effect, FakeResource, MemoryStore
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.errors import FencepostError
@@ -24,18 +25,17 @@ from fencepost.raft.core.options import MILLISECOND, Options
 from fencepost.raft.core.step import Raft
 from fencepost.raft.effects.coordinator import EffectsCoordinator
 from fencepost.raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from fencepost.raft.effects.resources.memory import Effect, FakeResource, MemoryStore
 from fencepost.raft.effects.runtime import LocalRuntime
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.commands import CommandCalls
+from fencepost.raft.node.admin.commands import CommandCalls
+from fencepost.raft.node.admin.members import MemberCalls
+from fencepost.raft.node.admin.queries import NodeQueries
+from fencepost.raft.node.admin.transfer import HandoverCalls
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.entries import EntryReading
-from fencepost.raft.node.handover import HandoverCalls
-from fencepost.raft.node.happenings import Happenings
+from fencepost.raft.node.events import RecentEvents
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.raft.node.measures import NodeMeasures
-from fencepost.raft.node.members import MemberCalls
-from fencepost.raft.node.plainlog import PlainLog
-from fencepost.raft.node.queries import NodeQueries
 from fencepost.raft.node.service import ClientService
 from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.raft.outbox.codec import Command, Retention, encode
@@ -223,7 +223,7 @@ class SimNode:
             randomness=world,
             loop=loop,
         )
-        self.happenings = Happenings(name, self.clock.time_ns, self.effects.stale_refusals)
+        self.events = RecentEvents(name, self.clock.time_ns, self.effects.stale_refusals)
         self.measures = NodeMeasures(self.loop)
         queries = NodeQueries(
             loop=self.loop,
@@ -234,7 +234,7 @@ class SimNode:
             waiting_reason=self.effects.waiting_reason,
             leader_address=client_address,
             addresses=self.addresses,
-            happened=self.happenings.since,
+            happened=self.events.since,
         )
         members = MemberCalls(self.loop, loop, leader_address=client_address, addresses=self.addresses)
         self.handover = HandoverCalls(self.loop, loop, self.effects, leader_address=client_address)
@@ -253,7 +253,7 @@ class SimNode:
                 **commands.methods(),
             },
         )
-        for observer in (self.effects, self.service, self.happenings, self.measures):
+        for observer in (self.effects, self.service, self.events, self.measures):
             self.loop.observe(observer)
         self.process.call_soon(self.loop.start)
 

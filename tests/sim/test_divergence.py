@@ -13,8 +13,8 @@ from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StateDiverged
-from fencepost.raft.node.applier import Applier
-from fencepost.raft.node.divergence import DivergenceWatch
+from fencepost.raft.node.apply.divergence import DivergenceWatch
+from fencepost.raft.node.apply.machines import Applier
 
 from ..core.planting import planted
 from .watching import MILLISECOND, SECOND, begun

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fencepost import ClaimContext, DuplicateGeneration, EffectContext, Permanent, StaleLeader, WrongCluster
-from fencepost.raft.effects.resources.python import PythonEffect
+from fencepost.resources.python.adapter import PythonEffect
 from fencepost.testing import ClaimedEffect, Report, World, effect_contract
 
 Pass = Callable[["Ledger", Any], None]

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from fencepost import EffectContext
+from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.resources.ledger import StoredFence
-from fencepost.raft.effects.resources.memory import FakeResource, MemoryStore
-from fencepost.raft.effects.resources.python import PythonEffect
 from fencepost.raft.ports import Attempt, Fence, Guarantee
+from fencepost.resources.common.ledger import StoredFence
+from fencepost.resources.python.adapter import PythonEffect
 from fencepost.testing import Report, World, effect_contract
 
 from . import handlers

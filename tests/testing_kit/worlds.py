@@ -11,16 +11,16 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-import fencepost.raft.effects.resources as resources
-from fencepost.raft.effects.resources.http import HttpEffect, HttpResource
-from fencepost.raft.effects.resources.postgres import Dedupe
+import fencepost.resources as resources
 from fencepost.raft.ports import Resource
+from fencepost.resources.http.adapter import HttpEffect, HttpResource
+from fencepost.resources.postgres.adapter import Dedupe
 from fencepost.testing import World
 
-from ..effects.resources.file_subjects import FileSubject
-from ..effects.resources.s3_subjects import S3Subject
-from ..effects.resources.server_subjects import PostgresSubject, RedisSubject
-from ..effects.resources.subjects import SqliteSubject
+from ..resources.file_subjects import FileSubject
+from ..resources.s3_subjects import S3Subject
+from ..resources.server_subjects import PostgresSubject, RedisSubject
+from ..resources.subjects import SqliteSubject
 from ..servers.cutting import Way, way_to
 from ..servers.http_api import HttpApi
 from ..servers.postgres import PostgresServer, run_aside

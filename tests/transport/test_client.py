@@ -25,9 +25,9 @@ from fencepost.raft.core.errors import (
 from fencepost.raft.outbox.codec import encode
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answer, AnswerStatus, Connection, SubmitRequest, Wait
-from fencepost.transport.client import Client
-from fencepost.transport.client_engine import Engine
-from fencepost.transport.client_requests import last_leader_of
+from fencepost.transport.client.api import Client
+from fencepost.transport.client.engine import Engine
+from fencepost.transport.client.requests import last_leader_of
 
 from .world import (
     DEADLINE_S,

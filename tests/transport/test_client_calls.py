@@ -18,7 +18,7 @@ from fencepost.raft.core.errors import (
 )
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Answer, AnswerStatus
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 
 from .peer_world import until
 from .world import DEADLINE_S, Changes, FakeNode, Proxy, answering, command, done, silent, unused_address

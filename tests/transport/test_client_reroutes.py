@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from fencepost.transport.client import Client
-from fencepost.transport.client_reroutes import Reroutes
+from fencepost.transport.client.api import Client
+from fencepost.transport.client.reroutes import Reroutes
 
 from .world import DEADLINE_S, FakeNode, Ledger, command, done, follow
 

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.raft.core.errors import FencepostError, IncarnationMismatch
 from fencepost.raft.outbox.codec import Command
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 from fencepost.transport.listener import ClientListener
 
 from .samples import local_node

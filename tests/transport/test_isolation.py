@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from fencepost.raft.core.errors import FencepostError, Outcome
 from fencepost.raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest
 from fencepost.transport import codec, listener
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 from fencepost.transport.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder, encode_frame
 from fencepost.transport.oversized import split_oversized
 

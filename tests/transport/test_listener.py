@@ -11,7 +11,7 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.messages import PreVote
 from fencepost.raft.ports import Answer, AnswerStatus, SubmitRequest
 from fencepost.transport import codec, listener
-from fencepost.transport.client import Client
+from fencepost.transport.client.api import Client
 from fencepost.transport.codec import Hello
 from fencepost.transport.framing import FrameDecoder, encode_frame
 from fencepost.transport.handshake import hello_of_client, hello_to_peer

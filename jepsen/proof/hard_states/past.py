@@ -12,7 +12,7 @@ from ....raft.core.entry import HardState as TermAndVote
 from ....raft.core.events import Persist
 from ....raft.core.options import MILLISECOND, SECOND
 from ....raft.core.token import FencingToken
-from ....raft.node.applier import Applier
+from ....raft.node.apply.machines import Applier
 from ....raft.outbox.codec import Activation, Command, Dispatch, OutboxEntry, Outcome, encode
 from ....raft.outbox.machine import OutboxMachine
 from ....storage.identity import DataDirectory

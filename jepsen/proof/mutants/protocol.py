@@ -21,7 +21,7 @@ from ....raft.core.log import RaftLog
 from ....raft.core.progress import Progress
 from ....raft.core.state import RaftState
 from ....raft.core.step import Raft
-from ....raft.node.applying import Applying
+from ....raft.node.apply.backlog import Applying
 from .mutant import Mutant
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ....raft.effects.resources import ledger
-from ....raft.effects.resources.memory import FakeResource
+from ....resources.common import ledger
+from ...sim.memory_resource import FakeResource
 from .mutant import Mutant
 
 

@@ -1,0 +1,196 @@
+"""``snapshot.begin|next|end``: streams the state at one applied index to a client.
+
+The capture is a linearizable read, so it holds every acknowledged command. Parts are encoded on demand on a worker
+thread while the node keeps running. Nothing is written to this node's disk, and the log is not compacted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from ...core.configuration import encode_configuration
+from ...core.entry import Snapshot
+from ...core.errors import Busy, CommandInvalid, FencepostError, NotFound
+from ...core.snapshot import label_at
+from ...logs import get_logger
+from ..loop import RaftLoop
+from ..reads import Consistency, LocalReads
+from ..runner import BlockingRunner
+from .calls import Reply, SlowQuery, contained
+
+_LOG = get_logger("fencepost.node")
+
+SESSIONS_MAX = 2
+"""Concurrent captures. Each keeps a copy of whatever changes while it is open."""
+IDLE_S = 60.0
+"""A capture expires after this long without a request."""
+PART_BYTES = 1 << 20
+"""The target size of a part; it stays below twice this. A state machine's own chunks may not fit in a frame."""
+
+
+class _Session:
+    """One capture being downloaded."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self.chunks = chunks
+        self.drawing = False
+        self.drawn = 0
+        """The number of parts encoded."""
+        self.part: dict[str, Any] | None = None
+        """The latest part, kept in case the client asks for it again."""
+        self.expiry: asyncio.TimerHandle | None = None
+
+
+class BackupCalls:
+    """The node's side of ``fencepost snapshot save``."""
+
+    def __init__(
+        self,
+        loop: RaftLoop,
+        timers: asyncio.AbstractEventLoop,
+        runner: BlockingRunner,
+        *,
+        identity: dict[str, Any],
+        session_prefix: str,
+        leader_address: Callable[[str], str],
+    ) -> None:
+        """``identity`` is copied into the answer. ``session_prefix`` is unique to this process, so that a session
+        cannot continue across a restart."""
+        self._loop = loop
+        self._timers = timers
+        self._runner = runner
+        self._identity = identity
+        self._prefix = session_prefix
+        self._reads = LocalReads(loop, leader_address)
+        self._sessions: dict[str, _Session] = {}
+        self._begun = 0
+
+    def methods(self) -> dict[str, SlowQuery]:
+        return {"snapshot.begin": self.begin, "snapshot.next": self.next, "snapshot.end": self.end}
+
+    # -- the calls --------------------------------------------------------------------------------
+
+    def begin(self, parameters: dict[str, Any], reply: Reply) -> None:
+        """Capture the state, and answer with a session and the snapshot's label."""
+
+        def captured(body: dict[str, Any] | None, error: BaseException | None) -> None:
+            reply(body, _client_error(error))
+
+        self._reads.read(self._capture, captured, Consistency.LINEARIZABLE)
+
+    def next(self, parameters: dict[str, Any], reply: Reply) -> None:
+        """``session``, ``sequence`` (0, 1, 2, …): a part, and whether it is the last."""
+        name, session = self._find(parameters)
+        sequence = parameters.get("sequence")
+        if session.part is not None and session.part["sequence"] == sequence:
+            self._renew(name, session)
+            reply(session.part, None)
+            return
+        if sequence != session.drawn or session.drawing:
+            raise CommandInvalid(f"part {sequence!r} of session {name} is not the next one, {session.drawn}")
+        session.drawing = True
+        work = partial(_draw, session.chunks, session.drawn)
+        self._runner.run(work, contained(reply, partial(self._drawn, name, session, reply)))
+
+    def end(self, parameters: dict[str, Any], reply: Reply) -> None:
+        """Close ``session``. Idempotent."""
+        self._drop(str(parameters.get("session") or ""))
+        reply({}, None)
+
+    # -- inside -----------------------------------------------------------------------------------
+
+    def _capture(self) -> dict[str, Any]:
+        if len(self._sessions) >= SESSIONS_MAX:
+            raise Busy(f"{SESSIONS_MAX} snapshots are being saved from this node already", next_step="wait for one")
+        label = self._label()
+        self._begun += 1
+        name = f"{self._prefix}-{self._begun}"
+        session = self._sessions[name] = _Session(_cut(self._loop.applier.capture()))
+        self._renew(name, session)
+        _LOG.info("snapshot is being saved", last_index=label.last_index, session=name)
+        return {
+            **self._identity,
+            "session": name,
+            "last_index": label.last_index,
+            "last_term": label.last_term,
+            "last_time_ns": label.last_time_ns,
+            "configuration": encode_configuration(label.configuration),
+            "configuration_index": label.configuration_index,
+        }
+
+    def _label(self) -> Snapshot:
+        raft, applied = self._loop.raft, self._loop.applier.last_applied
+        if raft.snapshot is not None and raft.snapshot.last_index == applied:
+            return raft.snapshot
+        if applied + 1 < raft.log.window_start:
+            # The label needs the time of that entry, which is no longer in memory.
+            raise Busy("this node is still applying what is committed; nothing was begun", next_step="ask again")
+        if not applied or not raft.configuration_at(applied)[1].voters:
+            raise NotFound("this node has applied nothing yet", next_step="fencepost status")
+        return label_at(raft, applied)
+
+    def _drawn(self, name: str, session: _Session, reply: Reply, part: Any, error: BaseException | None) -> None:
+        session.drawing = False
+        if error is not None:
+            self._drop(name)
+            reply(None, _client_error(error))
+            return
+        session.drawn += 1
+        session.part = part
+        if name in self._sessions:
+            self._renew(name, session)
+        reply(part, None)
+
+    def _find(self, parameters: dict[str, Any]) -> tuple[str, _Session]:
+        name = str(parameters.get("session") or "")
+        session = self._sessions.get(name)
+        if session is None:
+            raise NotFound(
+                f"this node knows no session {name!r}: it has restarted since, or the session was idle for too long",
+                next_step="begin again",
+            )
+        return name, session
+
+    def _renew(self, name: str, session: _Session) -> None:
+        """Restart the session's idle timer."""
+        if session.expiry is not None:
+            session.expiry.cancel()
+        session.expiry = self._timers.call_later(IDLE_S, self._drop, name)
+
+    def _drop(self, name: str) -> None:
+        session = self._sessions.pop(name, None)
+        if session is not None and session.expiry is not None:
+            session.expiry.cancel()
+
+    def close(self) -> None:
+        """Drop all sessions."""
+        for name in list(self._sessions):
+            self._drop(name)
+
+
+def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Split chunks that are longer than a part. Readers accept any boundaries."""
+    for chunk in chunks:
+        for start in range(0, len(chunk), PART_BYTES):
+            yield chunk[start : start + PART_BYTES]
+
+
+def _draw(chunks: Iterator[bytes], sequence: int) -> dict[str, Any]:
+    pieces: list[bytes] = []
+    size = 0
+    for chunk in chunks:
+        pieces.append(chunk)
+        size += len(chunk)
+        if size >= PART_BYTES:
+            return {"sequence": sequence, "data": b"".join(pieces), "last": False}
+    return {"sequence": sequence, "data": b"".join(pieces), "last": True}
+
+
+def _client_error(error: BaseException | None) -> FencepostError | None:
+    if error is None or isinstance(error, FencepostError):
+        return error
+    _LOG.error("snapshot could not be encoded", exc_info=error)
+    return FencepostError(f"the snapshot could not be encoded: {type(error).__name__}: {error}")

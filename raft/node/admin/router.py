@@ -1,0 +1,65 @@
+"""Where the calls of clients are answered: questions at once, confirmed ones and slow ones later."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ...core.errors import CommandInvalid, NotFound
+from ...ports import Connection
+from ..reads import Consistency, LocalReads, consistency_of
+from .calls import Query, SlowQuery, request_failure
+
+CONFIRMED = frozenset({"command.get", "command.list", "member.list"})
+"""Methods that are linearizable unless a client asks for something else. The others tell what this node
+happens to know, and say so."""
+
+
+class CallDesk:
+    """Every answer of a question is labelled with ``read``: how it was confirmed, and how old it may be."""
+
+    def __init__(self, reads: LocalReads, queries: Mapping[str, Query], slow_queries: Mapping[str, SlowQuery]) -> None:
+        self.queries = dict(queries)
+        self.slow_queries = dict(slow_queries)
+        self._reads = reads
+
+    def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
+        slow = self.slow_queries.get(method)
+        answered = begun = False
+
+        def reply(body: Any, error: BaseException | None) -> None:
+            nonlocal answered
+            if answered:
+                return
+            answered = True
+            if error is None:
+                connection.reply(request_id, body)
+            elif isinstance(error, TypeError | ValueError | OverflowError) and not begun:
+                connection.reply_error(request_id, CommandInvalid(f"parameters of {method}: {error}"))
+            else:
+                connection.reply_error(request_id, request_failure(method, error))
+
+        try:
+            if slow is not None:
+                slow(parameters, reply)
+                begun = True  # It may take effect from here on, so a later exception is no refusal.
+            else:
+                self._ask(method, parameters, reply)
+        except Exception as error:
+            reply(None, error)
+
+    def _ask(self, method: str, parameters: dict[str, Any], reply: Any) -> None:
+        query = self.queries.get(method)
+        if query is None:
+            raise NotFound(f"no method {method!r} in this version")
+        default = Consistency.LINEARIZABLE if method in CONFIRMED else Consistency.STALE
+        consistency = consistency_of(parameters.get("consistency"), default)
+        asked = {**parameters, "consistency": consistency.value}
+
+        def answer() -> Any:
+            body = query(asked)
+            if isinstance(body, dict):
+                body = {**body, "read": self._reads.label(consistency)}
+            return body
+
+        self._reads.read(answer, reply, consistency)

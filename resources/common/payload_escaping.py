@@ -1,0 +1,167 @@
+"""How a template escapes a value for the place where it goes. The choice is made once, when the template is parsed."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+from urllib.parse import quote
+
+from ...raft.logs import get_logger
+from ...raft.values import InvalidValue, encode, parse
+from .payload_template import Escape, Slot, Syntax
+
+_JSON_START = re.compile(r'\s*(?:[{\[]\s*)+"')
+_JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
+_NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
+
+_log = get_logger(__name__)
+
+
+def document(kind: str = "") -> Syntax:
+    """For content of a media type or file extension. Under any other ``kind``, JSON is recognised by how it starts."""
+    name = re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1]
+    syntax = _DOCUMENTS.get(name, _untyped)
+    # A field with nothing around it is the whole document.
+    return lambda slot: syntax(slot) if (slot.before + slot.after).strip() else None
+
+
+def url(slot: Slot) -> Escape:
+    """For a path with an optional query string."""
+    if "?" in slot.before:
+        return _percent
+    named = _name(slot)
+
+    def escape(text: str, value: Any) -> str:
+        if value is None:
+            raise ValueError("is null, which cannot be part of a path")
+        return _percent(named(text), value)
+
+    return escape
+
+
+def file_name(slot: Slot) -> Escape:
+    """File names have no escaping; ``checked_path`` keeps the result inside the directory."""
+    named = _name(slot)
+    warn = _warning("a slash in a value creates a subdirectory", f"write {{{slot.name}:raw}} if that is intended")
+
+    def escape(text: str, _: Any) -> str:
+        if "/" in text and (slot.before or slot.after):
+            warn()
+        return named(text)
+
+    return escape
+
+
+def _name(slot: Slot) -> Callable[[str], str]:
+    """Refuses to turn ``/customers/{id}`` or ``/customers/{id}.json`` into the collection. An affix may be empty."""
+    required = slot.before[-1:] in ("", "/") and slot.after[:1] in ("", "/", "?", ".", ":", ";")
+
+    def check(text: str) -> str:
+        if required and not text:
+            raise ValueError("is empty, so the path would name something else")
+        return text
+
+    return check
+
+
+def _percent(text: str, _: Any) -> str:
+    return quote(text, safe="")
+
+
+def _form(slot: Slot) -> Escape:
+    # Webhooks often take JSON in one form field: payload={"text": "..."}.
+    inner = _untyped(slot._replace(before=slot.before.rpartition("&")[2].partition("=")[2]))
+    return _percent if inner is None else lambda text, value: _percent(inner(text, value), value)
+
+
+def _untyped(slot: Slot) -> Escape | None:
+    return _json(slot) if _JSON_START.match(slot.before) else None
+
+
+def _json(slot: Slot) -> Escape | None:
+    # application/json is the default content type, so plain text is sent under it too.
+    if not (_JSON_START.match(slot.before) or _is_json(f"{slot.before}1{slot.after}")):
+        return None
+    if '"' in _JSON_STRING.sub("", slot.before):
+        return lambda text, _: encode(text).decode()[1:-1]
+    if not (slot.before.rstrip().endswith((":", ",", "[")) and slot.after.lstrip().startswith((",", "]", "}"))):
+        return _json_fragment
+    warn = _warning(
+        "a string that contains JSON is inserted without quotes",
+        f"write {{{slot.name}:json}} to keep it a string, or {{{slot.name}:raw}} if that is intended",
+    )
+
+    def escape(text: str, value: Any) -> str:
+        if isinstance(value, str | bytes) and not _is_json(text):
+            return encode(text).decode()
+        if isinstance(value, str):
+            warn()  # Templates rely on this to send the string "12.50" as a number.
+        return text
+
+    return escape
+
+
+def _json_fragment(text: str, value: Any) -> str:
+    if isinstance(value, str) and not (re.fullmatch(r"[\w.+-]*", text) or _is_json(text)):
+        raise ValueError("would change the structure of the JSON around it; add :raw to the field if that is intended")
+    return text
+
+
+def _is_json(text: str) -> bool:
+    try:
+        parse(text)
+    except InvalidValue:
+        return False
+    return True
+
+
+def _xml(slot: Slot) -> Escape:
+    in_cdata = slot.before.rfind("<![CDATA[") > slot.before.rfind("]]>")
+    # Parsers normalise these unless they are character references (XML 1.0, sections 2.11 and 3.3.3).
+    spaces = "\r\n\t" if slot.before.rfind("<") > slot.before.rfind(">") else "\r"
+    references = {ord(each): f"&#{ord(each)};" for each in spaces}
+
+    def escape(text: str, _: Any) -> str:
+        if found := _NOT_XML.search(text):
+            raise ValueError(f"contains U+{ord(found[0]):04X}, which XML cannot represent")
+        if in_cdata:
+            return text.replace("]]>", "]]]]><![CDATA[>").replace("\r", "]]>&#13;<![CDATA[")
+        return html.escape(text).translate(references)
+
+    return escape
+
+
+def _csv(slot: Slot) -> Escape:
+    if slot.before.count('"') % 2:
+        return lambda text, _: text.replace('"', '""')
+    outline = slot.before + slot.after
+    separators = max(",;\t|", key=outline.count) + "\r\n"
+    whole_field = slot.before[-1:] in separators and slot.after[:1] in separators
+
+    def escape(text: str, _: Any) -> str:
+        if not any(each in text for each in separators + '"'):
+            return text
+        if not whole_field:
+            raise ValueError("needs quoting in CSV; put its column in double quotes in the template")
+        return '"' + text.replace('"', '""') + '"'
+
+    return escape
+
+
+def _warning(event: str, next_step: str) -> Callable[[], None]:
+    """Logs at its first call only."""
+    return cache(lambda: _log.warning(event, next_step=next_step))
+
+
+_DOCUMENTS: dict[str, Syntax] = {
+    "json": _json,
+    "jsonl": _json,
+    "ndjson": _json,
+    "urlencoded": _form,
+    "xml": _xml,
+    "html": _xml,
+    "csv": _csv,
+}

@@ -1,0 +1,37 @@
+"""Checks a database URL before a driver takes part of its password for a host or port and prints it."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import urlsplit
+
+from ...raft.core.errors import ConfigurationError
+
+MALFORMED = (
+    "is malformed: check host and port, and percent-encode special characters in the user and password "
+    "(# as %23, / as %2F, ? as %3F, @ as %40, % as %25, [ as %5B, ] as %5D)"
+)
+_HOST = re.compile(r"(\[[^\]]*\]|[^:]*)(:\d*)?")
+
+
+def is_malformed(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return True
+    credentials, _, hosts = parts.netloc.rpartition("@")
+    # A #, / or ? in the password ends the authority early, and the real host follows a later @.
+    cut_short = "@" in parts.fragment + parts.query.partition("=")[0] or re.search(r"@.*[:/.]", parts.path)
+    return bool(
+        (cut_short and ":" in parts.netloc)
+        or ("@" in credentials and parts.scheme.startswith("postgres"))  # asyncpg splits at the first @.
+        or not all(_HOST.fullmatch(host) for host in hosts.split(","))
+    )
+
+
+def malformed(resource: str, where: str = "its url") -> ConfigurationError:
+    """The error for a malformed URL. It quotes no part of it."""
+    return ConfigurationError(
+        f"resource {resource!r}: {where} {MALFORMED}",
+        next_step="write it as scheme://user:password@host:port/database",
+    )

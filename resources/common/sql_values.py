@@ -1,0 +1,103 @@
+"""How SQLite and PostgreSQL statements take parameters from a command and turn rows into its result."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Attempt
+from ...raft.values import InvalidValue, NotJson, as_decimal, parse, shown
+from .outcomes import RESULT_BYTES_MAX
+
+_BUILT_IN = {"operation_id": "operation_id", "lane": "lane", "log_index": "index", "payload": "payload"}
+"""Parameters of every statement, and the attempt's field for each. They take precedence over keys of the payload."""
+
+
+class NotBindable(Exception):
+    """The payload does not fit the statement, or the result cannot be kept. The command fails."""
+
+
+def misfit(name: str, value: Any, why: str) -> NotBindable:
+    return NotBindable(f"{name!r} is {shown(value)}, {why}")
+
+
+def unusable(resource: str, effect: str, sql: str, why: object) -> ConfigurationError:
+    return ConfigurationError(
+        f"resource {resource!r}, effect {effect!r}: the SQL is not usable: {why}",
+        tried=(sql.strip(),),
+        next_step=f"correct sql under [resources.{resource}.effects.{effect}]",
+    )
+
+
+def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, Any], Any]) -> dict[str, Any]:
+    """Each parameter as ``fit`` converts it; ``:payload`` is bytes. Raises :class:`NotBindable`."""
+    fields = None
+    found = {}
+    for name in names:
+        if name in _BUILT_IN:
+            found[name] = fit(name, getattr(attempt, _BUILT_IN[name]))
+            continue
+        if fields is None:
+            fields = _fields(attempt.payload)
+        if name not in fields:
+            known = ", ".join(sorted(fields)) or "no keys"
+            raise NotBindable(f"the payload has no {name!r}, which the SQL needs as :{name} (it has {known})")
+        found[name] = fit(name, fields[name])
+    return found
+
+
+def _fields(payload: bytes) -> dict[str, Any]:
+    try:
+        value = parse(payload)
+    except NotJson as error:
+        raise NotBindable(f"the payload is {error}") from error
+    except InvalidValue as error:
+        raise NotBindable(f"the payload is invalid: {error}") from error
+    if not isinstance(value, dict):
+        raise NotBindable(f"the payload is JSON but no object: {type(value).__name__}")
+    return value
+
+
+def keeps_digits(stored: float, number: float | Decimal) -> bool:
+    """Whether a float, printed with as many significant digits as ``number`` has, is that number."""
+    exact = as_decimal(number)
+    digits = len(bytes(exact.as_tuple().digits).rstrip(b"\0")) or 1
+    return exact in (as_decimal(stored), Decimal(f"{stored:.{digits - 1}e}"))
+
+
+def result_of(rows: list[dict[str, Any]]) -> bytes:
+    """Returned rows as JSON: an object for one row, a list for several. Raises :class:`NotBindable`."""
+    if not rows:
+        return b'{"rows":0}'
+    value = rows[0] if len(rows) == 1 else rows
+    result = _ENCODER.encode(value)
+    if b"null" in result:
+        result = _ENCODER.encode(_spell_non_finite(value))
+    if len(result) > RESULT_BYTES_MAX:
+        raise NotBindable(f"a result of {len(result)} bytes; the limit is {RESULT_BYTES_MAX} bytes")
+    return result
+
+
+def _spell_non_finite(value: Any) -> Any:
+    """NaN and the infinities as strings. The encoder would write null."""
+    if isinstance(value, dict):
+        return {key: _spell_non_finite(each) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_spell_non_finite(each) for each in value]
+    return json.dumps(value) if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def _other(value: Any) -> Any:
+    """Driver types: a composite becomes an object, a path or polygon a list, and anything else a string."""
+    if hasattr(value, "keys"):
+        return _spell_non_finite(dict(value))
+    return value.points if hasattr(value, "points") else str(value)
+
+
+_ENCODER = msgspec.json.Encoder(enc_hook=_other)

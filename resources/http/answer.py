@@ -1,0 +1,148 @@
+"""What the answer of an API says about an attempt."""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import contextlib
+import hashlib
+import re
+import zlib
+from collections import OrderedDict
+from collections.abc import Mapping
+from email.utils import parsedate_to_datetime
+
+from ...raft.ports import AttemptOutcome, AttemptStatus
+from ...raft.values import InvalidValue, encode, parse
+from ..common.http_client import Reply, charset_of
+from ..common.http_secrets import Secrets
+from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
+
+PAUSE_NS_MAX = 3_600_000_000_000
+"""A pause that is asked for is kept up to an hour."""
+REMEMBERED = 10_000
+AWAY = frozenset({502, 503, 504})
+"""What a gateway says for a server that is not there: it says nothing about what is stored under a key."""
+REPLAYED_HEADERS = ("Idempotent-Replayed", "Idempotency-Replayed")
+CONFLICTS = ("in-progress", "retry", "failed", "succeeded")
+"""What 409 can mean: the same key is being processed, not applied this time, refused for good, or applied earlier."""
+
+
+def outcome_of(
+    reply: Reply, body_bytes_max: int, now_ns: int, secrets: Secrets, conflict: str = "in-progress"
+) -> AttemptOutcome:
+    """The outcome of one attempt, by the status of its answer. A 5xx is no failure: it may have been applied."""
+    status, replayed = reply.status, is_replay(reply.headers)
+    meaning = conflict if status == 409 else ""
+    if 200 <= status < 300 or meaning == "succeeded":
+        return AttemptOutcome(AttemptStatus.SUCCEEDED, _result(reply, body_bytes_max), "", replayed or status == 409)
+    body = _inflated(reply, body_bytes_max)
+    text = " ".join(secrets.hide(_text(reply, body) or body.decode(errors="backslashreplace")).split())
+    why = f"HTTP {status}{text and f': {text[:200]}'}"
+    pause_ns = retry_after_ns(reply.headers, now_ns)
+    if is_busy(reply) or (meaning == "retry" and not replayed):
+        return AttemptOutcome(AttemptStatus.RETRY, b"", why, False, pause_ns)
+    if status in (401, 407):
+        # It is about us, and the same for every command: who corrects it finds the commands waiting.
+        return waits(f"the credentials are refused: {why}")
+    if meaning == "in-progress":
+        why = f"under way under the same key (set conflict if this API means something else): {why}"
+    elif status == 422:
+        return failed(f"refused, or its key was used for another request: {why}", replayed=replayed)
+    elif 400 <= status < 500:
+        return failed(why, replayed=replayed)
+    elif 300 <= status < 400:
+        target = secrets.hide(re.sub(r"(?<=//)[^/]*@|[?#].*", "", reply.headers.get("Location", "")))[:200]
+        why = f"HTTP {status} redirects to {target or 'no location'}, which is not followed; check url and path"
+    return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, pause_ns)
+
+
+def is_busy(reply: Reply) -> bool:
+    """Whether the API did nothing and asks for a later attempt. Some APIs report their rate limit as 403."""
+    headers = reply.headers
+    limited = "Retry-After" in headers or "0" in (headers.get(f"{x}RateLimit-Remaining") for x in ("", "X-"))
+    return reply.status in (408, 425, 429) or (reply.status in (403, 413, 423) and limited and not is_replay(headers))
+
+
+def is_replay(headers: Mapping[str, str]) -> bool:
+    return any(headers.get(name, "").lower() == "true" for name in REPLAYED_HEADERS)
+
+
+def retry_after_ns(headers: Mapping[str, str], now_ns: int) -> int:
+    """Seconds or a date (RFC 9110, section 10.2.3), in nanoseconds from now; 0 for neither."""
+    value = headers.get("Retry-After", "").strip()
+    if value.isascii() and value.isdigit():
+        return min(int(value[:10]) * 1_000_000_000, PAUSE_NS_MAX)
+    try:
+        until_ns = int(parsedate_to_datetime(value).timestamp() * 1e9)
+    except (ValueError, TypeError, OverflowError):
+        return 0
+    return max(0, min(until_ns - now_ns, PAUSE_NS_MAX))
+
+
+def _result(reply: Reply, body_bytes_max: int) -> bytes:
+    """Status and body as JSON. The effect is done: a body that cannot be kept does not undo it."""
+    body = _inflated(reply, body_bytes_max)
+    text = _text(reply, body)
+    if text is None:
+        result = encode({"status": reply.status, "body": None, "base64": base64.b64encode(body).decode()})
+    else:
+        try:
+            result = encode({"status": reply.status, "body": parse(text)})
+        except InvalidValue:
+            result = encode({"status": reply.status, "body": text or None})
+    if max(len(reply.body), len(body)) >= body_bytes_max or len(result) > RESULT_BYTES_MAX:
+        return encode({"status": reply.status, "body": None, "cut": True})
+    return result
+
+
+def _inflated(reply: Reply, bytes_max: int) -> bytes:
+    """Some servers compress although they were asked not to."""
+    if reply.headers.get("Content-Encoding", "").lower() in ("gzip", "deflate"):
+        with contextlib.suppress(zlib.error):
+            stream = zlib.decompressobj(zlib.MAX_WBITS | 32)
+            body = stream.decompress(reply.body, bytes_max)
+            if len(body) == bytes_max or (stream.eof and not stream.unused_data):
+                return body
+    return reply.body
+
+
+def _text(reply: Reply, body: bytes) -> str | None:
+    """The body in its declared character set, UTF-8 by default; None if it is not valid in that."""
+    content_type = reply.headers.get("Content-Type", "")
+    marked = "utf-16" if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+    is_json = "json" in content_type.lower()
+    charsets = [charset_of(content_type) or (marked if is_json or content_type.startswith("text/") else "utf-8")]
+    if is_json and b"\0" not in body:
+        charsets.insert(0, "utf-8")  # JSON is UTF-8 (RFC 8259), whatever default a web server appends to the type.
+    if body.isascii():
+        charsets.append("ascii")  # For a misspelt character set.
+    for charset in charsets:
+        with contextlib.suppress(LookupError, ValueError):
+            # Encoding again rejects lone surrogates, which some codecs let through.
+            return body.decode(charset).encode().decode("utf-8-sig")
+    return None
+
+
+class StoredErrors:
+    """Recognises an error that the API keeps under a key, and would answer for ever."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._last: OrderedDict[str, tuple[bytes, int]] = OrderedDict()
+
+    def is_stored(self, operation_id: str, reply: Reply) -> bool:
+        """Whether the API says so, or has answered the same ``limit`` times in a row (0: no limit)."""
+        # 303 points at the result of a request that was processed: repeating it tells no more.
+        if reply.status == 303 or (is_replay(reply.headers) and reply.status >= 300):
+            return True
+        if reply.status < 500 or reply.status in AWAY or not self._limit:
+            self._last.pop(operation_id, None)
+            return False
+        digest = hashlib.blake2b(b"%d %b" % (reply.status, reply.body), digest_size=16).digest()
+        before, times = self._last.pop(operation_id, (b"", 0))
+        times = times + 1 if before == digest else 1
+        self._last[operation_id] = (digest, times)
+        if len(self._last) > REMEMBERED:
+            self._last.popitem(last=False)
+        return times >= self._limit

@@ -1,0 +1,110 @@
+"""The requests of an HTTP resource: templates checked once, filled from payloads."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Attempt
+from ..common.http_client import charset_of
+from ..common.payload_escaping import document, url
+from ..common.payload_template import NotBindable, Template, Values
+
+METHODS = ("POST", "PUT", "PATCH", "DELETE")
+KEY_CHARACTERS_MAX = 255
+
+
+@dataclass(frozen=True, slots=True)
+class HttpEffect:
+    """One effect: a request. ``path``, ``body`` and ``query`` may hold names of the payload in braces; without
+    ``body`` it is the payload. ``query`` is a path that says with GET whether an operation was applied."""
+
+    path: str
+    method: str = "POST"
+    body: str = ""
+    content_type: str = "application/json"
+    query: str = ""
+
+
+class Request(NamedTuple):
+    path: str
+    """Encoded, with the query string if there is one."""
+    body: bytes
+
+
+class RequestTemplate:
+    """Raises :class:`ConfigurationError` for an effect that can never work."""
+
+    def __init__(self, resource: str, effect: str, definition: HttpEffect) -> None:
+        self.method = definition.method
+        self.content_type = definition.content_type
+        # The payload by itself is sent byte for byte.
+        self._charset = "" if definition.body in ("", "{payload}") else charset_of(self.content_type)
+        where = f"resource {resource!r}, effect {effect!r}"
+        fix = f"correct it under [resources.{resource}.effects.{effect}]"
+        if self.method not in METHODS:
+            raise ConfigurationError(f"{where}: method {self.method!r} is none of {', '.join(METHODS)}", next_step=fix)
+        try:
+            self._path = _PathTemplate(definition.path)
+            self._query = _PathTemplate(definition.query) if definition.query else None
+            self._body = Template(definition.body or "{payload}", document(self.content_type))
+        except ValueError as error:
+            raise ConfigurationError(f"{where}: the request is not usable: {error}", next_step=fix) from error
+
+    @property
+    def can_ask(self) -> bool:
+        return self._query is not None
+
+    def bind(self, attempt: Attempt) -> Request:
+        """Raises :class:`NotBindable`."""
+        values = Values(attempt)
+        body = self._body.bytes(values)
+        if self._charset:
+            try:
+                body = body.decode().encode(self._charset)
+            except UnicodeEncodeError as error:
+                raise NotBindable(f"{error.object[error.start]!r} cannot be written in {self._charset}") from None
+            except (LookupError, UnicodeDecodeError):
+                pass  # An unknown character set, or a payload that its submitter has encoded already.
+        return Request(self._path.fill(values), body)
+
+    def question(self, attempt: Attempt) -> str:
+        """The path to ask. Raises :class:`NotBindable`."""
+        if self._query is None:
+            raise AssertionError("asked without a query")
+        return self._query.fill(Values(attempt))
+
+
+class _PathTemplate(Template):
+    """Its errors never quote the path, which may be a secret."""
+
+    def __init__(self, path: str) -> None:
+        if not path.startswith("/") or re.search(r"[\s#\\]", path):
+            raise ValueError("it is no path such as /accounts/{account}: begin with / and use no space, # or backslash")
+        super().__init__(path, url)
+        self._trailing_slash = path.partition("?")[0].endswith("/")
+
+    def fill(self, values: Values) -> str:
+        path = super().fill(values)
+        segments = path.partition("?")[0].split("/")[1 : -1 if self._trailing_slash else None]
+        for number, segment in enumerate(segments, 1):
+            if segment in ("", ".", ".."):
+                raise NotBindable(f"segment {number} of the path is {segment!r}, so it would name something else")
+        return path
+
+
+def key_of(operation_id: str, *, quotes: bool) -> str:
+    """The value of the Idempotency-Key header: a structured-field string, or the bare id.
+
+    Raises :class:`NotBindable` for an id that no header can carry.
+    """
+    if len(operation_id) > KEY_CHARACTERS_MAX or not re.fullmatch(
+        r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?", operation_id
+    ):
+        raise NotBindable(f"the operation id {operation_id[:80]!r} cannot be sent as a key: it is not printable ASCII")
+    if not quotes:
+        return operation_id
+    escaped = operation_id.replace("\\", "\\\\").replace('"', '\\"')
+    return f'"{escaped}"'

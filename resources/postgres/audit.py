@@ -1,0 +1,31 @@
+"""Reads the ledger of PostgreSQL resources, for :func:`.audit.check_ledger`."""
+
+from __future__ import annotations
+
+from ...raft.core.errors import CheckFailed
+from ..common.audit import QUERIES, ledger_of
+from ..common.ledger import Ledger
+from ..common.server_url import MALFORMED, is_malformed
+
+
+async def read_ledger(url: str) -> Ledger:
+    """Everything that the database's ``fencepost`` schema holds, read in one snapshot; nothing is written.
+
+    Of an ``ordered-lane`` resource that is what each lane has kept. Raises :class:`CheckFailed` if there is no
+    ledger to read.
+    """
+    import asyncpg
+
+    if is_malformed(url):
+        raise CheckFailed(f"the url {MALFORMED}", next_step="correct the url")
+    try:
+        connection = await asyncpg.connect(url, timeout=10, command_timeout=60, statement_cache_size=0)
+        try:
+            async with connection.transaction(isolation="repeatable_read", readonly=True):
+                return ledger_of(*[await connection.fetch(query.format("fencepost.")) for query in QUERIES])
+        finally:
+            await connection.close()
+    except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError, ValueError) as error:
+        raise CheckFailed(
+            f"the database cannot be read as a ledger: {error}", next_step="check the address and the rights"
+        ) from error

@@ -1,0 +1,97 @@
+"""Keeps what a resource knows about its tables current while they are migrated.
+
+Statements are not described again in every transaction: the driver leaves that request open, and no server timeout
+would then end a frozen leader. Instead each batch compares the definitions of the tables and functions that the
+statements name. It does so after its effects, whose locks keep a migration out until COMMIT.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ...raft.logs import get_logger
+from .connection import Session
+from .effect import Statement
+from .errors import Cause, cause_of
+from .tables import READ_NEWEST
+from .values import FIRST_USER_OID, install_codecs
+
+_log = get_logger(__name__)
+
+_READ_DEFINITIONS = f"""SELECT ({READ_NEWEST}), ARRAY(
+    SELECT concat(relname, relpersistence, ARRAY(
+        SELECT (attname, atttypid, atttypmod) FROM pg_attribute
+        WHERE attrelid = pg_class.oid AND attnum > 0 ORDER BY attnum
+    )) FROM pg_class WHERE relname = ANY($2::text[]::name[]) AND relpersistence <> 't'
+        AND (pg_table_is_visible(oid) OR btrim(relnamespace::regnamespace::text, '"') = ANY($2))
+    UNION ALL SELECT (proname, proargtypes, proallargtypes, prorettype)::text FROM pg_proc
+        WHERE proname = ANY($2::name[]) AND oid >= {FIRST_USER_OID}
+)"""
+"""Also reads the newest operation, to save a round trip."""
+
+_READ_UNLOGGED = """WITH RECURSIVE written AS (
+        SELECT relation AS oid FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'
+        UNION SELECT inhrelid FROM pg_inherits JOIN written ON inhparent = written.oid
+    )
+    SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'
+        AND (oid IN (SELECT oid FROM written) OR relnamespace = 'fencepost'::regnamespace)"""
+"""Parsing a statement locks its target. Tables that triggers and functions write are locked once it has executed."""
+
+
+class Migrated(Exception):
+    """A table or function changed after the statements were described. Roll back and describe them again."""
+
+
+class Catalog:
+    """All methods are called inside a transaction."""
+
+    def __init__(self, resource: str, statements: Iterable[Statement]) -> None:
+        self._resource = resource
+        self._statements = list(statements)
+        self._names = sorted({name for statement in self._statements for name in statement.identifiers})
+        self._definitions: list[str] = []
+        self._executed: set[str] = set()
+        self.described_on: Session | None = None
+        self.shortfall = ""
+        """Why a crash may lose committed effects; empty if it does not."""
+        self._unlogged: set[str] = set()
+
+    async def describe(self, session: Session, *, strictly: bool) -> None:
+        """Describe every statement. ``strictly`` raises :class:`ConfigurationError` for SQL that can never work."""
+        await install_codecs(session.driver)
+        _, definitions = await session.fetchrow(_READ_DEFINITIONS, self._resource, self._names)
+        self._definitions = sorted(definitions)
+        for statement in self._statements:
+            error = await session.apart(statement.prepare, session)
+            if error is None:
+                await statement.find_scales(session)
+            elif cause_of(error) in (Cause.MISSING, Cause.CONTENTION):
+                _log.warning(
+                    "effect waits for its table", resource=self._resource, effect=statement.effect, reason=str(error)
+                )
+            elif strictly:
+                raise statement.error(statement.explain(error)) from error
+        self._executed, self._unlogged = set(), set()
+        await self._find_unlogged(session)
+        self.described_on = session
+
+    async def verify(self, session: Session) -> int:
+        """Raises :class:`Migrated`. Returns the sequence number of the newest operation."""
+        newest, definitions = await session.fetchrow(_READ_DEFINITIONS, self._resource, self._names)
+        if sorted(definitions) != self._definitions:
+            self.described_on = None
+            raise Migrated
+        return int(newest or 0)
+
+    async def executed(self, session: Session, effects: set[str]) -> None:
+        if not effects <= self._executed:
+            await self._find_unlogged(session)
+            self._executed |= effects
+
+    async def _find_unlogged(self, session: Session) -> None:
+        self._unlogged |= {name for (name,) in await session.fetch(_READ_UNLOGGED)}
+        names = ", ".join(sorted(self._unlogged))
+        shortfall = names and f"it writes to UNLOGGED tables, which a crash or failover empties: {names}"
+        if shortfall and shortfall != self.shortfall:
+            _log.warning("not durable", resource=self._resource, reason=shortfall)
+        self.shortfall = shortfall

@@ -1,0 +1,374 @@
+"""One connection to a PostgreSQL database: bounded in every wait, and dropped when it can no longer be trusted.
+
+The bounds are the server's, set in each transaction. They hold when this process is frozen, which is when they
+are needed: a holder that stands still inside its transaction keeps the fence's row from its successor.
+
+No setting or named statement outlives a transaction, so a pooler may give each one a different server connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlsplit
+
+from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StorageFormatUnknown
+from ...raft.logs import get_logger
+from ..common.server_url import is_malformed, malformed
+from ..common.sql_ledger import BatchRefused
+from .errors import CONNECT_REFUSED, Cause, cause_of, outcome_of, session_survives, sqlstate
+from .guard_tables import FORMAT as GUARD_FORMAT
+from .guard_tables import SCHEMA as GUARD_SCHEMA
+from .guard_tables import TOKEN_MISSING
+from .tables import BEGIN, HAS_TABLES, LANE_INDEX, READ_FORMAT, SCHEMA, SCHEMA_LOCK, WRITE_FORMAT
+
+_log = get_logger(__name__)
+
+ANSWER_MARGIN_S = 2.0
+"""How much longer than the server's own bound this side waits for an answer: then the server is gone or frozen."""
+
+_READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
+    FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
+
+COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
+"""Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresBounds:
+    """How long anything may take, in nanoseconds.
+
+    A frozen holder of the fence is ended by the server after ``idle_ns``, or after ``statement_ns`` and then
+    ``idle_ns`` if it was frozen while a statement ran; so long, at most, does its successor wait.
+    """
+
+    connect_ns: int = 3_000_000_000
+    statement_ns: int = 10_000_000_000
+    """One statement, its waits for locks included: ``statement_timeout``."""
+    lock_ns: int = 4_000_000_000
+    """One wait for a lock: ``lock_timeout``. Longer than ``idle_ns``, so that one claim outlasts a frozen holder."""
+    idle_ns: int = 2_000_000_000
+    """Between two statements of a transaction: ``idle_in_transaction_session_timeout``."""
+
+
+class Session:
+    """An asyncpg connection that uses only unnamed statements.
+
+    The description of each ledger statement is cached here, so parsing and executing it is one round trip.
+    """
+
+    def __init__(self, driver: Any) -> None:
+        self.driver = driver
+        self._described: dict[str, Any] = {}
+
+    async def prepare(self, sql: str) -> Any:
+        return await self.driver.prepare(sql, name="")
+
+    async def fetch(self, sql: str, *parameters: Any) -> Any:
+        if sql not in self._described:
+            self._described[sql] = await self.prepare(sql)
+        return await self._described[sql].fetch(*parameters)
+
+    async def fetchrow(self, sql: str, *parameters: Any) -> Any:
+        return next(iter(await self.fetch(sql, *parameters)), None)
+
+    async def fetchval(self, sql: str, *parameters: Any) -> Any:
+        return (await self.fetchrow(sql, *parameters))[0]
+
+    async def execute(self, sql: str, *parameters: Any) -> None:
+        await (self.fetch(sql, *parameters) if parameters else self.driver.execute(sql))
+
+    async def apart(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> Exception | None:
+        """Call ``work`` in a savepoint and return its error, if any. An error about the server is raised."""
+        await self.execute("SAVEPOINT apart")
+        try:
+            await work(*arguments)
+        except Exception as error:
+            if cause_of(error) is Cause.SERVER:
+                raise
+            await self.execute("ROLLBACK TO SAVEPOINT apart; RELEASE SAVEPOINT apart")
+            return error
+        await self.execute("RELEASE SAVEPOINT apart")
+        return None
+
+
+class PostgresConnection:
+    """``transaction`` is the way in. Not for two tasks at once: whoever holds it has a lock around it."""
+
+    def __init__(self, name: str, url: str, *, schema: str, lanes_ordered: bool, bounds: PostgresBounds) -> None:
+        self._name = name
+        self._url = url
+        self._schema = schema.removeprefix("\ufeff")
+        self._lanes_ordered = lanes_ordered
+        self._bounds = bounds
+        self._session: Session | None = None
+        self._begin = BEGIN
+        self.place = _place(url)
+        """Where the database is, without the password."""
+        self.shortfall = ""
+        """Why an acknowledged commit may be lost by this server; empty if it is not."""
+        self.seqscan = "on"
+        """What the session says of ``enable_seqscan`` (``on`` or ``off``), where nothing of ours says otherwise."""
+
+    # -- opening -----------------------------------------------------------------------------------
+
+    async def open(self) -> Session:
+        """The connection, made if there is none.
+
+        Raises :class:`ConfigurationError` for what an operator has to put right, and
+        :class:`ResourceUnavailable` for what may be gone the next time.
+        """
+        if self._session is not None and not self._session.driver.is_closed():
+            return self._session
+        self.drop()
+        connection = await self._connect()
+        self._begin = f"{BEGIN};{self._local_settings(connection)}"
+        try:
+            await self._check_server(connection)
+            await self._make_tables(connection)
+        except BaseException:
+            connection.terminate()
+            raise
+        self._session = Session(connection)
+        return self._session
+
+    async def _connect(self) -> Any:
+        asyncpg = _library(self._name)
+        bounds = self._bounds
+        if is_malformed(self._url):
+            raise malformed(self._name)
+        try:
+            return await asyncpg.connect(
+                self._url,
+                timeout=bounds.connect_ns / 1e9,
+                command_timeout=bounds.statement_ns / 1e9 + ANSWER_MARGIN_S,
+                statement_cache_size=0,
+                server_settings={"application_name": f"fencepost {self._name}"},
+            )
+        except asyncpg.PostgresError as error:
+            if sqlstate(error) in CONNECT_REFUSED:
+                raise ConfigurationError(
+                    f"resource {self._name!r}: {self.place} refuses the connection: {error}",
+                    next_step=f"check url or url_env under [resources.{self._name}], and pg_hba.conf",
+                ) from error
+            raise self.unavailable(error, "takes no connection") from error
+        except (OSError, asyncpg.InterfaceError) as error:
+            raise self.unavailable(error, "cannot be reached") from error
+        except (ValueError, OverflowError):
+            raise malformed(self._name) from None  # The driver's message may quote the password.
+
+    def _local_settings(self, connection: Any, **overrides: str) -> str:
+        """SQL that overrides the defaults of the server, database and role until the transaction ends."""
+        bounds = self._bounds
+        settings = {
+            "statement_timeout": bounds.statement_ns // 1_000_000,
+            "lock_timeout": bounds.lock_ns // 1_000_000,
+            "idle_in_transaction_session_timeout": bounds.idle_ns // 1_000_000,
+            # A peer that takes nothing in: a result too large for the socket must not hold the fence either.
+            "tcp_user_timeout": (bounds.statement_ns + bounds.idle_ns) // 1_000_000,
+            # A whole machine that stands still in the middle of a request, of which the server awaits the rest.
+            "tcp_keepalives_idle": max(1, bounds.idle_ns // 1_000_000_000),
+            "tcp_keepalives_interval": 1,
+            "tcp_keepalives_count": 3,
+            "TimeZone": "'UTC'",
+            "DateStyle": "'ISO'",
+            "IntervalStyle": "'iso_8601'",
+            **overrides,
+        }
+        if connection.get_server_version() >= (14,):
+            # So that a statement of ours ends soon after we have hung up.
+            settings["client_connection_check_interval"] = 1000
+        # remote_apply is more than `on` and stays; everything less is raised: durable before it answers.
+        statements = [f"SET LOCAL {name} = {value}" for name, value in settings.items()]
+        statements.append(
+            "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') "
+            "NOT IN ('on', 'remote_apply')"
+        )
+        return ";".join(statements)
+
+    async def _check_server(self, connection: Any) -> None:
+        with self._opening():
+            await connection.execute("BEGIN")
+            row = await connection.fetchrow(
+                "SELECT pg_is_in_recovery() AS standby, current_setting('fsync') AS fsync, "
+                "current_setting('full_page_writes') AS full_page_writes, "
+                "current_setting('enable_seqscan') AS enable_seqscan"
+            )
+            await connection.execute("ROLLBACK")
+        if row["standby"]:
+            raise ResourceUnavailable(
+                f"resource {self._name!r}: {self.place} is a standby and takes no writes",
+                next_step="name the primary in its url, or all of them with target_session_attrs=primary",
+                outcome=Outcome.RETRY,
+            )
+        lacking = [name for name in ("fsync", "full_page_writes") if row[name] == "off"]
+        shortfall = ""
+        if lacking:
+            shortfall = (
+                f"the server runs with {' and '.join(lacking)} off: a crash of its machine may undo what it said"
+            )
+            if shortfall != self.shortfall:
+                _log.warning("not durable", resource=self._name, server=self.place, reason=shortfall)
+        self.shortfall = shortfall
+        self.seqscan = row["enable_seqscan"]
+
+    async def _make_tables(self, connection: Any) -> None:
+        with self._opening():
+            async with self._short_transaction(connection):
+                await connection.execute(f"SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
+                if await connection.fetchval(HAS_TABLES):
+                    version = await connection.fetchval(READ_FORMAT)
+                    if version is not None and version > GUARD_FORMAT:
+                        raise StorageFormatUnknown(
+                            f"resource {self._name!r}: {self.place} has tables of format {version}; "
+                            f"this version knows {GUARD_FORMAT}",
+                            next_step="install the version that wrote it",
+                        )
+                else:
+                    await connection.execute(SCHEMA + GUARD_SCHEMA)
+                    await connection.execute(WRITE_FORMAT)
+                if self._lanes_ordered:
+                    await connection.execute(LANE_INDEX)
+                if self._schema:
+                    await self._run_schema(connection)
+                    # The schema may have SET these, and effects depend on them.
+                    formats = dict(await connection.fetch(_READ_TIME_FORMATS))
+                    self._begin = f"{BEGIN};{self._local_settings(connection, **formats)}"
+
+    async def _run_schema(self, connection: Any) -> None:
+        try:
+            await connection.execute(self._schema)
+        except _library(self._name).PostgresError as error:
+            if sqlstate(error) == TOKEN_MISSING:
+                raise ConfigurationError(
+                    f"resource {self._name!r}: its schema writes rows without a token, and its fence is enforced",
+                    next_step=f"take what puts rows in out of schema under [resources.{self._name}]",
+                ) from error
+            if sqlstate(error)[:2] not in ("22", "23", "42", "3F", "P0", "2B", "0A", "25"):
+                raise
+            raise ConfigurationError(
+                f"resource {self._name!r}: its schema fails: {error}",
+                next_step=f"correct schema under [resources.{self._name}]; it runs at every connection, in one "
+                "transaction, so it must hold where the tables are there already (CREATE TABLE IF NOT EXISTS)",
+            ) from error
+
+    @contextlib.asynccontextmanager
+    async def _short_transaction(self, connection: Any) -> AsyncIterator[None]:
+        await connection.execute(self._begin)
+        yield
+        await connection.execute("COMMIT")
+
+    @contextlib.contextmanager
+    def _opening(self) -> Any:
+        asyncpg = _library(self._name)
+        try:
+            yield
+        except asyncpg.PostgresError as error:
+            if sqlstate(error) == "42501":
+                raise ConfigurationError(
+                    f"resource {self._name!r}: {self.place} denies what is needed: {error}",
+                    next_step="let the role create the schema fencepost once, or make it the owner of that schema",
+                ) from error
+            raise self.unavailable(error, "cannot be prepared") from error
+        except (OSError, TimeoutError, asyncpg.InterfaceError) as error:
+            raise self.unavailable(error, "cannot be prepared") from error
+
+    # -- using -------------------------------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
+    async def transaction(self, *, of_batch: bool = False) -> AsyncIterator[Session]:
+        """``BEGIN`` … ``COMMIT``; rolled back on any error.
+
+        Raises :class:`ResourceUnavailable`, with outcome ``retry`` where certainly nothing was
+        applied and ``unknown`` where the commit itself failed. With ``of_batch``, an error that a command
+        may have caused raises :class:`BatchRefused`.
+        """
+        asyncpg = _library(self._name)
+        connection = await self.open()
+        # InternalClientError: the library's own state, when the server hangs up between two of its steps.
+        broken = (
+            asyncpg.PostgresError,
+            asyncpg.InterfaceError,
+            asyncpg.InternalClientError,
+            OSError,
+            TimeoutError,
+        )
+        committing = False
+        try:
+            await connection.execute(self._begin)
+            yield connection
+            committing = True
+            await connection.execute(COMMIT)
+        except broken as error:
+            definite = session_survives(error)
+            # Classes 22 and 54 outside an effect: an id or lane that the ledger's encoding or index cannot hold.
+            by_command = committing or sqlstate(error)[:2] in ("22", "54")
+            if of_batch and definite and by_command and cause_of(error) is not Cause.SERVER:
+                await self._abandon(connection)
+                raise BatchRefused(outcome_of(error, str(error))) from error
+            self.drop()
+            outcome = Outcome.UNKNOWN if committing and not definite else Outcome.RETRY
+            raise self.unavailable(error, "failed to commit" if committing else "fails", outcome=outcome) from error
+        except (asyncio.CancelledError, GeneratorExit):
+            self.drop()
+            raise
+        except BaseException:
+            await self._abandon(connection)
+            raise
+
+    async def _abandon(self, connection: Any) -> None:
+        """Roll back; a connection on which not even that works is dropped."""
+        try:
+            await connection.execute("ROLLBACK")
+        except BaseException:
+            self.drop()
+
+    def unavailable(
+        self, error: BaseException | None, what: str, *, outcome: Outcome = Outcome.RETRY
+    ) -> ResourceUnavailable:
+        """For what is no fault of an attempt. The text holds the server's words and never the password."""
+        code = sqlstate(error) if error is not None else ""
+        why = "" if error is None else f": {str(error) or type(error).__name__}"
+        held = code in ("55P03", "57014")
+        return ResourceUnavailable(
+            f"resource {self._name!r}: {self.place} {what}{why}{f' ({code})' if code else ''}",
+            next_step="see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
+            if held
+            else "check the server and the way to it",
+            outcome=outcome,
+        )
+
+    def drop(self) -> None:
+        session, self._session = self._session, None
+        if session is not None:
+            session.driver.terminate()
+
+    async def close(self) -> None:
+        if self._session is not None:
+            with contextlib.suppress(Exception):
+                await self._session.driver.close(timeout=1)
+        self.drop()
+
+
+def _library(name: str) -> Any:
+    """asyncpg, which is loaded only where a PostgreSQL resource is used."""
+    try:
+        import asyncpg
+    except ImportError as error:
+        raise ConfigurationError(
+            f"resource {name!r} is of kind postgres, and asyncpg is not installed",
+            next_step="pip install asyncpg",
+        ) from error
+    return asyncpg
+
+
+def _place(url: str) -> str:
+    try:
+        parts = urlsplit(url)
+        where = parts.netloc.rpartition("@")[2]
+    except ValueError:
+        return "the database"
+    return f"{where}{parts.path}" if where or parts.path else "the database"

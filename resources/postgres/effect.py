@@ -1,0 +1,141 @@
+"""The statements of a PostgreSQL resource: described by the server, bound to payloads by name."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Attempt
+from ..common.named_parameters import number_parameters
+from ..common.sql_values import parameters_of, result_of, unusable
+from .connection import Session
+from .run import Runs
+from .tables import SCHEMA_NAME
+from .values import Type, fit, type_of
+
+_STATEMENTS = ("INSERT", "UPDATE", "DELETE", "MERGE", "SELECT", "WITH")
+_PARAMETER = re.compile(r"(?:parameter|query argument) \$(\d+)")
+_PROBE = "7." + "1" * 100
+_PROBES = {"numeric": _PROBE, "numeric[]": [_PROBE]}
+_ROUNDED_PROBE = re.compile(r"(?<![\d.])7(?:\.1+)?}?'?::numeric\(\d+,(\d+)\)")
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresEffect:
+    """One effect: a statement with named parameters, ``INSERT INTO entries VALUES (:account, :cents)``."""
+
+    sql: str
+
+
+class Statement:
+    """An effect's statement, and what the server makes of it on one connection.
+
+    Raises :class:`ConfigurationError` where it can be seen without a server that it will never do.
+    """
+
+    def __init__(self, resource: str, effect: str, sql: str) -> None:
+        self.resource = resource
+        self.effect = effect
+        try:
+            numbered = number_parameters(sql.removeprefix("\ufeff"))
+        except ValueError as error:
+            raise unusable(resource, effect, sql, error) from error
+        self.sql = numbered.sql
+        self._names = numbered.names
+        self.identifiers = numbered.identifiers
+        self._prepared: Any = None
+        self._types: list[Type] = []
+        self._returns = False
+        self.runs = Runs(numbered)
+        """The same statement for many attempts at once."""
+        if not numbered.words or numbered.words[0].upper() not in _STATEMENTS:
+            # Anything else could end the transaction that fence, dedupe and effect share.
+            raise self.error(f"it must be one statement that starts with {', '.join(_STATEMENTS)}")
+        if SCHEMA_NAME in numbered.words:
+            raise self.error(f"it names {SCHEMA_NAME}, the schema of the fence")
+
+    def error(self, why: object) -> ConfigurationError:
+        return unusable(self.resource, self.effect, self.sql, why)
+
+    def explain(self, error: Exception) -> str:
+        """The error's message, with the name of the parameter that it is about."""
+        if type(error).__name__ == "UnsupportedClientFeatureError":
+            return f"{error.args[0]}; pass it as a string (:name::text::type), or return it with to_jsonb()"
+        found = _PARAMETER.search(getattr(error, "context", None) or str(error))
+        name = found and dict(enumerate(self._names, 1)).get(int(found[1]))
+        return f"{name!r}: {error}" if name else str(error)
+
+    @property
+    def is_prepared(self) -> bool:
+        return self._prepared is not None
+
+    async def prepare(self, connection: Session) -> None:
+        """Ask the server for the current types of parameters and columns. Raises its errors."""
+        self._prepared = None
+        self.runs.forget()
+        prepared = await connection.prepare(self.sql)
+        self._types = [await type_of(connection, kind.oid, kind.name) for kind in prepared.get_parameters()]
+        self._returns = bool(prepared.get_attributes())
+        self._prepared = prepared
+
+    async def find_scales(self, connection: Session) -> None:
+        """Find the parameters that a ``numeric(p, s)`` column would round, unless the SQL asks for rounding."""
+        for index, wanted in enumerate(self._types):
+            explicit = rf"(round|trunc|cast)\s*\(\s*\${index + 1}\b|\${index + 1}::\w+\s*\("
+            if wanted.name in _PROBES and not re.search(explicit, self.sql, re.IGNORECASE):
+                await connection.apart(self._find_scale, connection, index)
+
+    async def _find_scale(self, connection: Session, index: int) -> None:
+        """A parameter's type has no scale, but the plan for a known value shows that value as it would be stored."""
+        scales = Counter(_ROUNDED_PROBE.findall(await self._plan(connection, index)))
+        scales -= Counter(_ROUNDED_PROBE.findall(await self._plan(connection)))
+        if scales:
+            self._types[index] = self._types[index].with_scale(max(map(int, scales)))
+
+    async def _plan(self, connection: Session, probed: int | None = None) -> str:
+        explain = await connection.prepare(f"EXPLAIN (FORMAT JSON, VERBOSE) {self.sql}")
+        values = [_PROBES[self._types[index].name] if index == probed else None for index in range(len(self._names))]
+        return bytes(await explain.fetchval(*values)).decode()
+
+    async def targets(self, connection: Any) -> set[tuple[str, str]]:
+        """Schema and name of the tables that it changes itself; what triggers and functions change is in no plan.
+        Raises the server's errors."""
+        return set(_changed(msgspec.json.decode(await self._plan(connection))))
+
+    def bind(self, attempt: Attempt) -> list[Any]:
+        """The values of ``$1``, ``$2`` … Raises :class:`NotBindable`, naming what is missing or does not fit."""
+        types = iter(self._types)
+        return list(parameters_of(self._names, attempt, lambda name, value: fit(name, value, next(types))).values())
+
+    async def run(self, parameters: list[Any]) -> bytes:
+        """Run once and return the result as JSON: the row of a RETURNING, or ``{"rows": count}``."""
+        rows = await self._prepared.fetch(*parameters)
+        if not self._returns:
+            count = self._prepared.get_statusmsg().rpartition(" ")[2]
+            return b'{"rows":%d}' % int(count if count.isdigit() else 0)
+        return result_of([dict(row) for row in rows])
+
+    async def run_all(self, values: Sequence[list[Any]]) -> list[bytes]:
+        """Run once for each set of parameters, in order, in one exchange: :meth:`run`'s results."""
+        found = await self.runs.send(values)
+        return [result_of(rows) if self._returns else b'{"rows":%d}' % len(rows) for rows in found]
+
+
+def _changed(node: Any) -> Iterator[tuple[str, str]]:
+    """PostgreSQL manual, EXPLAIN: a node ModifyTable names one table, or several under "Target Tables"."""
+    if isinstance(node, list):
+        for each in node:
+            yield from _changed(each)
+    elif isinstance(node, dict):
+        if node.get("Node Type") == "ModifyTable":
+            for each in (node, *node.get("Target Tables", ())):
+                if "Relation Name" in each and "Schema" in each:
+                    yield each["Schema"], each["Relation Name"]
+        for key in ("Plan", "Plans"):
+            yield from _changed(node.get(key))

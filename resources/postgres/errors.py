@@ -1,0 +1,115 @@
+"""What an error of PostgreSQL says about the attempt, the transaction and the server.
+
+By SQLSTATE, PostgreSQL manual, appendix A. The text of an error is translated and reworded; its code is not.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from ...raft.ports import AttemptOutcome
+from ..common.outcomes import again, failed, waits
+
+
+class Cause(Enum):
+    ATTEMPT = auto()
+    """The attempt itself: a constraint, a value that does not fit, an exception of a trigger."""
+    CONTENTION = auto()
+    """It met another writer, took too long or exceeded a limit: not applied, and worth another try."""
+    MISSING = auto()
+    """A table, column or right that is not there, or not yet."""
+    STATEMENT = auto()
+    """The SQL is wrong: it can never work."""
+    SERVER = auto()
+    """The connection or the server: nothing is known about it beyond that."""
+
+
+_CONTENTION = frozenset(
+    {
+        "40001",  # serialization_failure
+        "40P01",  # deadlock_detected
+        "55P03",  # lock_not_available: lock_timeout
+        "55006",  # object_in_use
+        "57014",  # query_canceled: statement_timeout
+    }
+)
+_MISSING = frozenset(
+    {
+        "42P01",  # undefined_table
+        "42703",  # undefined_column
+        "42883",  # undefined_function
+        "3F000",  # invalid_schema_name
+        "42501",  # insufficient_privilege
+    }
+)
+_SERVER_CLASSES = frozenset(
+    {
+        "08",  # connection exception
+        "25",  # invalid transaction state: read-only, or ended by the server
+        "53",  # insufficient resources: disk full, out of memory, too many connections
+        "57",  # operator intervention: shutting down, starting, a crash of another session
+        "58",  # system error: a failed write or read
+        "F0",  # configuration file error
+        "XX",  # internal error, damaged data
+    }
+)
+_SERVER = frozenset(
+    {
+        "25006",  # read_only_sql_transaction
+        "53100",  # disk_full
+        "57P01",  # admin_shutdown
+        "58030",  # io_error
+    }
+)
+"""These affect every command. Other errors of the classes above may be one command's, unless they end the session."""
+_ROW_REFUSED = frozenset({"ExecWithCheckOptions", "exec_stmt_raise"})
+"""Server routines whose 42501 is about one row and not a missing GRANT: row-level security, and RAISE."""
+_BAD_INPUT = frozenset({"42601", "42602", "42622", "0A000"})
+"""Also raised for a value, by ``to_tsquery`` for example. The error then has no position in the SQL."""
+_STATEMENT_CLASSES = frozenset({"42", "0A"})
+_DRIVER_STATE = frozenset({"InterfaceError", "InternalClientError", "OutdatedSchemaCacheError"})
+CONNECT_REFUSED = frozenset({"28000", "28P01", "3D000", "42501"})
+"""Wrong user, password or database: an operator has to put it right."""
+
+
+def sqlstate(error: BaseException) -> str:
+    """The five characters; empty for what is no answer of the server."""
+    return str(getattr(error, "sqlstate", None) or "")
+
+
+def session_survives(error: BaseException) -> bool:
+    """Whether the server reported the error and kept the session. The transaction is then certainly not committed."""
+    return getattr(error, "severity_en", None) == "ERROR"
+
+
+def cause_of(error: BaseException) -> Cause:
+    """What an error inside an attempt's statement is about."""
+    code = sqlstate(error)
+    if not code:
+        # Anything but a lost connection is the driver failing to encode a parameter or decode a row.
+        lost = isinstance(error, OSError) or type(error).__name__ in _DRIVER_STATE
+        return Cause.SERVER if lost else Cause.ATTEMPT
+    if code in _CONTENTION:
+        return Cause.CONTENTION
+    if code == "42501" and getattr(error, "server_source_function", None) in _ROW_REFUSED:
+        return Cause.ATTEMPT
+    if code in _MISSING:
+        return Cause.MISSING
+    if code[:2] in _SERVER_CLASSES:
+        if code in _SERVER or not session_survives(error):
+            return Cause.SERVER
+        # XX000 is the default code, which extensions use for bad input.
+        return Cause.ATTEMPT if code == "XX000" else Cause.CONTENTION
+    in_sql = getattr(error, "position", None) or getattr(error, "internal_position", None)
+    return Cause.STATEMENT if code[:2] in _STATEMENT_CLASSES and (in_sql or code not in _BAD_INPUT) else Cause.ATTEMPT
+
+
+def outcome_of(error: Exception, message: str) -> AttemptOutcome:
+    """The outcome of the attempt that caused an error. Raises the error again if it is about the server."""
+    cause = cause_of(error)
+    if cause is Cause.SERVER:
+        raise error
+    if cause is Cause.ATTEMPT:
+        return failed(message)
+    # A missing table can be created and wrong SQL corrected, so the command waits for that.
+    return again(message) if cause is Cause.CONTENTION else waits(message)

@@ -1,0 +1,262 @@
+"""Converts JSON values to PostgreSQL types, and refuses those that the driver or the server would change."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import re
+import struct
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ...raft.logs import get_logger
+from ...raft.values import as_decimal, encode
+from ..common.sql_values import NotBindable, keeps_digits, misfit
+
+_log = get_logger(__name__)
+
+FIRST_USER_OID = 16384
+
+_JSON = frozenset({"json", "jsonb"})
+_INTEGERS = {"int2": 1 << 15, "int4": 1 << 31, "int8": 1 << 63, "oid": 1 << 32}
+_STRINGS = frozenset({"text", "varchar", "bpchar", "name", "uuid"})
+_TIMES = frozenset({"timestamptz", "timestamp", "date", "time", "timetz", "interval"})
+_GEOMETRY = frozenset({"point", "line", "lseg", "box", "path", "polygon", "circle"})
+_SENT_AS_TEXT = (*_JSON, *_TIMES, "numeric", "inet", "cidr", "bit", "varbit")
+_FLOAT4 = struct.Struct("!f")
+_DIMENSIONS_MAX = 6
+
+_CLOCK = re.compile(r"(\d+:\d+(?::\d+)?|(?<=\d[T ])\d{6}|(?<=\dT)\d{4})(?:\.(\d+))?(.*)", re.IGNORECASE)
+_NOT_AN_OFFSET = re.compile(r"\b(?:AM|PM|AD|BC|Z|UTC|GMT)\b|[+-]0[0:]*(?![\d:])", re.IGNORECASE)
+
+_READ_RANGES = "SELECT oid, typname FROM pg_catalog.pg_type WHERE typtype IN ('r', 'm')"
+_READ_TYPE = """SELECT typname, typtype::text, typcategory = 'A', typtypmod, CASE typtype
+        WHEN 'd' THEN typbasetype
+        WHEN 'r' THEN (SELECT rngsubtype FROM pg_range WHERE rngtypid = $1)
+        WHEN 'm' THEN (SELECT rngtypid FROM pg_range WHERE (to_jsonb(pg_range) ->> 'rngmultitypid')::oid = $1)
+        ELSE typelem END,
+    ARRAY(SELECT (attname, atttypid) FROM pg_attribute
+        WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)
+    FROM pg_type WHERE oid = $1::oid"""
+"""``to_jsonb``, because the column ``rngmultitypid`` does not exist before PostgreSQL 14."""
+
+
+class Type(NamedTuple):
+    """The type of a parameter. A domain is described by its base type."""
+
+    name: str
+    kind: str = "scalar"
+    parts: tuple[Type, ...] = ()
+    """The element type of an array, range or multirange, or the field types of a composite."""
+    fields: tuple[str, ...] = ()
+    scale: int | None = None
+    """The decimal places of the numeric column that the parameter is assigned to, if it limits them."""
+
+    def with_scale(self, scale: int) -> Type:
+        return self._replace(scale=scale, parts=tuple(part.with_scale(scale) for part in self.parts))
+
+
+async def install_codecs(connection: Any) -> None:
+    """Set how an asyncpg connection encodes and decodes. Nothing changes on the server."""
+    install = functools.partial(connection.set_type_codec, schema="pg_catalog")
+    for name in _SENT_AS_TEXT:
+        # Raw JSON goes into a result unparsed, so its numbers keep their digits.
+        await install(name, encoder=str, decoder=msgspec.Raw if name in _JSON else str, format="text")
+    await install("float4", encoder=_FLOAT4.pack, decoder=_decode_float4, format="binary")
+    # set_type_codec refuses ranges, and asyncpg's own range codec refuses elements that are sent as text.
+    settings = connection.get_settings()
+    for oid, name in await connection.fetch(_READ_RANGES):
+        settings.add_python_codec(oid, name, "pg_catalog", [], "scalar", str, str, "text")
+
+
+def _decode_float4(data: bytes) -> float:
+    """The shortest decimal for a float4: 0.1, not 0.10000000149011612."""
+    value: float = _FLOAT4.unpack(data)[0]
+    candidates = (float(f"{value:.{digits}g}") for digits in range(1, 10))
+    return next((each for each in candidates if _nearest(each, "float4") == value), value)
+
+
+def _nearest(number: float | Decimal, kind: str) -> float:
+    try:
+        return float(number if kind == "float8" else _FLOAT4.unpack(_FLOAT4.pack(float(number)))[0])
+    except OverflowError:
+        return math.inf
+
+
+async def type_of(connection: Any, oid: int, name: str = "") -> Type:
+    """Describe a type, from the catalog unless ``name`` is that of a common scalar."""
+    # The driver gives a domain the name of its base type.
+    if oid < FIRST_USER_OID and name in (*_INTEGERS, *_STRINGS, *_SENT_AS_TEXT):
+        return Type(name)
+    name, code, is_array, modifier, inner, fields = await connection.fetchrow(_READ_TYPE, oid)
+    if code == "d":
+        base = await type_of(connection, inner)
+        # The modifier of numeric(p, s) is (p << 16 | s) + 4.
+        return base.with_scale((modifier - 4) & 0x7FF) if base.name == "numeric" and modifier > 0 else base
+    if code == "c":
+        parts = [await type_of(connection, each) for _, each in fields]
+        return Type(name, "composite", tuple(parts), tuple(field for field, _ in fields))
+    if is_array:
+        element = await type_of(connection, inner)
+        return Type(f"{element.name}[]", "array", (element,))
+    if code in "rm":
+        return Type(name, "range" if code == "r" else "multirange", (await type_of(connection, inner),))
+    return Type(name, "enum" if code == "e" else "scalar")
+
+
+def fit(name: str, value: Any, wanted: Type) -> Any:
+    """The value as the driver takes it for this type. Raises :class:`NotBindable`, naming the value."""
+    kind = wanted.name
+    if value is None or (type(value) is str and kind in _STRINGS and "\0" not in value):
+        return value
+    if isinstance(value, bytes):
+        if kind == "bytea":
+            return value
+        try:
+            return value.decode()
+        except UnicodeDecodeError as error:
+            raise NotBindable("the payload is not UTF-8, and the SQL takes :payload as text") from error
+    if kind in _INTEGERS:
+        return _integer(name, value, kind)
+    if kind in _JSON or (kind in _STRINGS and isinstance(value, dict | list)):
+        return encode(value).decode()
+    if wanted.parts:
+        return _CONTAINERS[wanted.kind](name, value, wanted)
+    return _scalar(name, value, wanted)
+
+
+def _scalar(name: str, value: Any, wanted: Type) -> Any:
+    kind = wanted.name
+    if kind in ("float4", "float8"):
+        return _float(name, value, kind)
+    if kind in _GEOMETRY:
+        return _array(name, value, Type(kind, "array", (Type("float8"),)))
+    if kind == "bool" and not isinstance(value, bool):
+        raise _wrong_type(name, value, kind)
+    if wanted.scale is not None:
+        _check_scale(name, value, wanted.scale)
+    if not isinstance(value, str):
+        if kind in _STRINGS or kind == "bytea" or wanted.kind == "enum":
+            raise _wrong_type(name, value, kind)
+        return value
+    if kind == "bytea":
+        return value.encode()
+    if "\0" in value:
+        raise NotBindable(f"{name!r} has a NUL character, which PostgreSQL cannot store in text")
+    if kind in _TIMES:
+        _check_time(name, value, kind)
+    return value
+
+
+def _wrong_type(name: str, value: Any, kind: str) -> NotBindable:
+    cast = f"::text::{kind}" if isinstance(value, str) else "::type"
+    return misfit(name, value, f"and the SQL takes a value of type {kind} there (or a cast, {cast})")
+
+
+def _is_number(value: Any) -> bool:
+    return isinstance(value, int | float | Decimal) and not isinstance(value, bool)
+
+
+def _integer(name: str, value: Any, kind: str) -> Any:
+    if type(value) is not int:
+        if not _is_number(value) or value != int(value):
+            raise _wrong_type(name, value, kind)
+        value = int(as_decimal(value))
+    if not -_INTEGERS[kind] <= value < _INTEGERS[kind]:
+        raise misfit(name, value, f"which does not fit into {kind}")
+    return value
+
+
+def _float(name: str, value: Any, kind: str) -> float:
+    if not _is_number(value):
+        raise _wrong_type(name, value, kind)
+    stored = _nearest(value, kind)
+    if stored != value and not keeps_digits(stored, value):
+        raise misfit(name, value, f"which {kind} would round; to allow that, cast it: ::numeric::{kind}")
+    return stored
+
+
+def _check_scale(name: str, value: Any, scale: int) -> None:
+    with contextlib.suppress(ArithmeticError):  # Not a number: the server reports it.
+        _, digits, exponent = Decimal(str(value)).as_tuple()
+        if isinstance(exponent, int) and exponent + scale < 0 and any(digits[exponent + scale :]):
+            raise misfit(
+                name, value, f"and its column keeps {scale} decimal places; to round it, write round(:{name}, {scale})"
+            )
+
+
+def _check_time(name: str, value: str, kind: str) -> None:
+    """PostgreSQL ignores the parts of a literal that its type does not store (manual, Date/Time Input)."""
+    found = _CLOCK.search(value)
+    if found is None:
+        return
+    clock, fraction, rest = found.groups("")
+    if kind == "date" and (clock + fraction).strip("0:"):
+        raise misfit(name, value, "and date would drop its time; to allow that, cast it: ::text::date")
+    if kind in ("timestamp", "time") and re.search(r"[A-Za-z+-]", _NOT_AN_OFFSET.sub("", rest)):
+        raise misfit(name, value, f"and {kind} would drop its time zone offset; use {kind}tz, or cast it: ::{kind}tz")
+    if fraction[6:].strip("0"):
+        _warn_of_nanoseconds(name.partition("[")[0])
+
+
+@functools.cache
+def _warn_of_nanoseconds(name: str) -> None:
+    """Not an error: many clocks print nanoseconds, and no PostgreSQL time type could store them."""
+    _log.warning("PostgreSQL rounds times to microseconds", parameter=name)
+
+
+def _array(name: str, value: Any, wanted: Type, dimension: int = 1) -> list[Any]:
+    if not isinstance(value, list) or dimension > _DIMENSIONS_MAX:
+        raise _wrong_type(name, value, wanted.name)
+    (element,) = wanted.parts
+    nests = element.name not in _JSON and not element.parts
+    return [
+        _array(f"{name}[{index}]", each, wanted, dimension + 1)
+        if nests and isinstance(each, list)
+        else fit(f"{name}[{index}]", each, element)
+        for index, each in enumerate(value)
+    ]
+
+
+def _composite(name: str, value: Any, wanted: Type) -> tuple[Any, ...]:
+    if isinstance(value, dict) and value.keys() <= set(wanted.fields):
+        value = [value.get(field) for field in wanted.fields]
+    if not isinstance(value, list) or len(value) != len(wanted.fields):
+        raise _wrong_type(name, value, wanted.name)
+    fields = zip(wanted.fields, value, wanted.parts, strict=True)
+    return tuple(fit(f"{name}.{field}", each, part) for field, each, part in fields)
+
+
+def _range(name: str, value: Any, wanted: Type) -> str:
+    """A literal such as ``"[1,5)"``, or a list of the inclusive lower and the exclusive upper bound."""
+    (element,) = wanted.parts
+    if isinstance(value, str):
+        if element.name in _TIMES:
+            for bound in value.split(","):
+                _check_time(name, bound.strip('{[()]}" '), element.name)
+        return value
+    if not isinstance(value, list) or len(value) > 2:
+        raise _wrong_type(name, value, wanted.name)
+    lower, upper, *_ = (
+        "" if each is None else '"' + re.sub(r'["\\]', r"\\\g<0>", str(fit(name, each, element))) + '"'
+        for each in (*value, None, None)
+    )
+    return f"[{lower},{upper})" if value else "empty"
+
+
+def _multirange(name: str, value: Any, wanted: Type) -> str:
+    if not isinstance(value, list):
+        return _range(name, value, wanted.parts[0])
+    return "{" + ",".join(_range(name, each, wanted.parts[0]) for each in value) + "}"
+
+
+_CONTAINERS: dict[str, Callable[[str, Any, Type], Any]] = {
+    "array": _array,
+    "composite": _composite,
+    "range": _range,
+    "multirange": _multirange,
+}

@@ -1,0 +1,100 @@
+"""One call of a user's function. Whatever it raises arrives as an ordinary, printable exception."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+from ...raft.core.errors import FenceError
+from ...raft.effects.handlers import Permanent, Retryable
+
+
+class HandlerCrashed(Exception):
+    """The function raised something that says nothing about the effect. That exception is the cause."""
+
+
+class Interrupted(Exception):
+    """The call timed out, or its leader was deposed."""
+
+
+class Call:
+    """An async function runs on the current loop, a plain one on a thread."""
+
+    def __init__(self, function: Callable[..., Any], *arguments: Any) -> None:
+        self._function = function
+        self._arguments = arguments
+        self._timeout: asyncio.Timeout | None = None
+        self._revoked = False
+        self.thread: Future[Any] | None = None
+        """A plain function's execution, which may outlive :meth:`run`. Cancelled if it never started."""
+
+    async def run(
+        self, threads: ThreadPoolExecutor, timeout_s: float, track: Callable[[Future[Any]], None] | None = None
+    ) -> Any:
+        """Raises :class:`Interrupted`, :class:`HandlerCrashed`, or the function's own Retryable, Permanent or
+        FenceError. ``track`` is given :attr:`thread` as soon as there is one."""
+        try:
+            async with asyncio.timeout(timeout_s) as self._timeout:
+                if inspect.iscoroutinefunction(self._function):
+                    result = self._enter()
+                else:
+                    self.thread = threads.submit(self._enter)
+                    if track is not None:
+                        track(self.thread)
+                    result = await asyncio.wrap_future(self.thread)
+                # A plain function may also return a coroutine (functools.partial, an object with __call__).
+                return await _guarded(result) if inspect.isawaitable(result) else result
+        except TimeoutError:
+            why = "its leader was deposed" if self._revoked else f"no answer within {timeout_s:g} s"
+            raise Interrupted(why) from None
+        finally:
+            self._timeout = None
+            if self.thread is not None:
+                self.thread.cancel()
+
+    def revoke(self) -> None:
+        """Cancel it, unless it is running on a thread: that cannot be stopped, and its success still counts."""
+        thread = self.thread
+        if thread is not None and (thread.running() or thread.done()):
+            returned = thread.done() and not thread.cancelled() and thread.exception() is None
+            if not (returned and inspect.isawaitable(thread.result())):
+                return
+        if self._timeout is not None and not self._timeout.expired():
+            self._revoked = True
+            self._timeout.reschedule(0)
+
+    def _enter(self) -> Any:
+        try:
+            return self._function(*self._arguments)
+        except BaseException as error:  # Here, since a future cannot carry StopIteration or CancelledError.
+            _reraise(error)
+
+
+async def _guarded(work: Any) -> Any:
+    task = asyncio.current_task()
+    assert task is not None
+    try:
+        return await work
+    except BaseException as error:
+        cancelled = isinstance(error, asyncio.CancelledError) and task.cancelling()
+        if cancelled or asyncio.current_task(task.get_loop()) is not task:
+            raise  # Not the function's doing: this task is being cancelled or garbage-collected.
+        _reraise(error)
+
+
+def _reraise(error: BaseException) -> None:
+    if isinstance(error, Retryable | Permanent | FenceError):
+        error.message = printable(getattr(error, "message", error))  # As in `raise Permanent(caught)`.
+        raise error
+    raise HandlerCrashed(f"{type(error).__name__}: {printable(error)}") from error
+
+
+def printable(value: object) -> str:
+    """``str(value)``, even if that raises."""
+    try:
+        return str(value)
+    except BaseException:
+        return f"<unprintable {type(value).__name__}>"

@@ -1,0 +1,114 @@
+"""The commands of a Redis resource: templates checked once, filled from payloads by name."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Attempt
+from ...raft.values import encode
+from ..common import payload_template
+from ..common.outcomes import RESULT_BYTES_MAX
+from ..common.payload_escaping import document
+from ..common.payload_template import Escape, NotBindable, Slot, Values
+from .script import KEY_PREFIX, READS, undo_commands, unpack
+
+COMMANDS = frozenset(
+    {
+        *("SET", "SETNX", "SETEX", "PSETEX", "GETSET", "GETDEL", "APPEND", "SETRANGE", "SETBIT"),
+        *("INCR", "INCRBY", "INCRBYFLOAT", "DECR", "DECRBY"),
+        *("HSET", "HSETNX", "HINCRBY", "HINCRBYFLOAT", "HDEL"),
+        *("LPUSH", "RPUSH", "LPUSHX", "RPUSHX", "LPOP", "RPOP", "LREM", "LSET", "LTRIM", "LINSERT"),
+        *("SADD", "SREM", "SPOP", "ZADD", "ZINCRBY", "ZREM", "ZPOPMIN", "ZPOPMAX"),
+        *("ZREMRANGEBYSCORE", "ZREMRANGEBYRANK", "XADD", "XDEL", "XTRIM", "PFADD", "GEOADD"),
+        *("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "PERSIST", "DEL", "UNLINK"),
+        *READS,
+    }
+)
+"""Commands of one key, which is their first argument: what is put back when a later one fails is known then."""
+
+_ONE_KEY_ONLY = frozenset({"DEL", "UNLINK", "EXISTS"})
+
+
+@dataclass(frozen=True, slots=True)
+class RedisEffect:
+    """One effect: commands whose words may hold names of the payload in braces,
+    ``(("HINCRBY", "account:{account}", "cents", "{cents}"),)``. A brace of its own is written twice."""
+
+    commands: Sequence[Sequence[str]]
+
+
+class Template:
+    """An effect's commands. Raises :class:`ConfigurationError` for those that can never work."""
+
+    def __init__(self, resource: str, effect: str, commands: Sequence[Sequence[str]]) -> None:
+        self._resource = resource
+        self._effect = effect
+        if not commands:
+            raise self._error("there is no command")
+        self._commands = [self._parse(words) for words in commands]
+        self.undo_commands = {needed for words in commands[:-1] for needed in undo_commands(words[0].upper())}
+        """What the server must allow so that a failed effect can be rolled back."""
+
+    def _error(self, why: str) -> ConfigurationError:
+        return ConfigurationError(
+            f"resource {self._resource!r}, effect {self._effect!r}: the commands are not usable: {why}",
+            next_step=f"correct commands under [resources.{self._resource}.effects.{self._effect}]",
+        )
+
+    def _parse(self, words: Sequence[str]) -> list[payload_template.Template]:
+        shown = " ".join(words)
+        name = words[0].upper() if words else ""
+        if name not in COMMANDS:
+            raise self._error(f"{name or 'an empty one'} is none of the commands for one key of data: {shown!r}")
+        if len(words) < 2 or (name in _ONE_KEY_ONLY and len(words) != 2):
+            raise self._error(f"{name} takes one key here: {shown!r}")
+        try:
+            return [payload_template.Template(word, _argument) for word in (name, *words[1:])]
+        except ValueError as error:
+            raise self._error(f"{shown!r}: {error}") from error
+
+    def bind(self, attempt: Attempt) -> list[list[bytes]]:
+        """The commands, filled. Raises :class:`NotBindable`, naming what is missing."""
+        values = Values(attempt)
+        filled = [[word.bytes(values) for word in command] for command in self._commands]
+        for command in filled:
+            if command[1].startswith(KEY_PREFIX):
+                raise NotBindable(f"the key {command[1].decode(errors='replace')!r} is one of fencepost's own")
+        return filled
+
+
+def _argument(slot: Slot) -> Escape | None:
+    """Keys and values are binary-safe, so only one that is written as JSON needs escaping."""
+    return document()(slot) or (None if slot.name == "payload" else _not_null)
+
+
+def _not_null(text: str, value: Any) -> str:
+    if value is None:
+        raise ValueError("is null, which Redis cannot store")
+    return text
+
+
+def result_json(packed: bytes) -> bytes:
+    """What the commands answered, as JSON: ``{"replies": [...]}``; ``null`` where it was too large to keep."""
+    if not packed:
+        return b"null"
+    result = encode({"replies": _text(unpack(packed))})
+    return result if len(result) <= RESULT_BYTES_MAX else b"null"
+
+
+def _text(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return [_text(each) for each in reply]
+    if isinstance(reply, dict):
+        return int(reply[b"integer"])
+    if isinstance(reply, bytes):
+        try:
+            return reply.decode()
+        except UnicodeDecodeError:
+            return {"base64": base64.b64encode(reply).decode()}
+    # Redis says nil and false with the same word, and means nil.
+    return None if reply is False else reply

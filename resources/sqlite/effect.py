@@ -1,0 +1,183 @@
+"""The statements of a SQLite resource: checked once, bound to payloads by name."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import sqlite3
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Attempt
+from ..common.sql_values import parameters_of, result_of, unusable
+from .guard import GUARD_PREFIX
+from .tables import TABLE_PREFIX
+from .values import check_stored, fit, is_long_number
+
+_STATEMENTS = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH")
+_FIRST_WORD = re.compile(r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*([A-Za-z]+)", re.DOTALL)
+_WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+_WRITTEN = "fencepost_written"
+_END = re.compile(r";(?:\s|;|--[^\n'\"]*+)*\Z")
+_ROWS = [b'{"rows":%d}' % count for count in range(16)]
+
+
+@dataclass(frozen=True, slots=True)
+class SqliteEffect:
+    """One effect: a statement with named parameters, ``INSERT INTO entries VALUES (:account, :cents)``.
+
+    ``think_ns`` is a declared pause before the transaction, for demonstrations, in nanoseconds.
+    """
+
+    sql: str
+    think_ns: int = 0
+
+
+class TableMissing(Exception):
+    """The statement names a table or column that is not there, or not yet."""
+
+
+class Statement:
+    """An effect's statement as one connection knows it."""
+
+    def __init__(self, resource: str, effect: str, sql: str) -> None:
+        self.resource = resource
+        self.effect = effect
+        self.sql = sql.removeprefix("\ufeff")
+        self._names: list[str] | None = None
+        self._showing_rows = ""
+        """The statement extended to return the rows that it writes, if it can be."""
+        self.tables: frozenset[str] = frozenset()
+        """Tables that it writes to, also by triggers, as far as it is checked."""
+
+    @property
+    def checked(self) -> bool:
+        return self._names is not None
+
+    def check_again(self, connection: sqlite3.Connection) -> None:
+        self._names = None
+        self.check(connection)
+
+    def check(self, connection: sqlite3.Connection) -> None:
+        """Compile the statement without running it.
+
+        Raises :class:`ConfigurationError` if it can never work, :class:`TableMissing` if what it
+        names does not exist yet: a table may be created later, and until then commands wait.
+        """
+        if self._names is not None:
+            return
+        first = _FIRST_WORD.match(self.sql)
+        if first is None or first[1].upper() not in _STATEMENTS:
+            # Anything else could end the transaction that fence, dedupe and effect share.
+            raise self._error(f"it must be one statement that starts with {', '.join(_STATEMENTS)}")
+        names = _Names()
+        authorizer = _Authorizer()
+        connection.set_authorizer(authorizer)
+        try:
+            connection.execute(f"EXPLAIN {self.sql}", names).close()
+        except sqlite3.OperationalError as error:
+            if str(error).startswith(("no such table", "no such column")) or " has no column " in str(error):
+                raise TableMissing(str(error)) from error
+            raise self._error(str(error)) from error
+        except (sqlite3.DatabaseError, sqlite3.Warning) as error:
+            raise self._error(_in_our_words(error)) from error
+        finally:
+            connection.set_authorizer(None)
+        self._names = names.found
+        self.tables = frozenset(authorizer.written)
+        self._showing_rows = ""
+        for joint in ("RETURNING", ",") if self.tables and first[1].upper() != "DELETE" else ():
+            extended = f"{_END.sub('', self.sql)}\n{joint} NULL AS {_WRITTEN}, *"
+            with contextlib.suppress(sqlite3.Error):
+                connection.execute(f"EXPLAIN {extended}", names).close()
+                self._showing_rows = extended
+                break
+
+    def _error(self, why: str) -> ConfigurationError:
+        return unusable(self.resource, self.effect, self.sql, why)
+
+    def bind(self, attempt: Attempt) -> dict[str, Any]:
+        """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""
+        if self._names is None:
+            raise AssertionError("bind before check")
+        return parameters_of(self._names, attempt, fit)
+
+    def run(self, connection: sqlite3.Connection, parameters: dict[str, Any]) -> bytes:
+        """Run once and return the result as JSON: the row of a RETURNING, or ``{"rows": count}``."""
+        verify = self._showing_rows and any(map(is_long_number, parameters.values()))
+        cursor = connection.execute(self._showing_rows if verify else self.sql, parameters)
+        if cursor.description is None:
+            return _count(connection, cursor)
+        columns = [column[0] for column in cursor.description]
+        with contextlib.closing(cursor):  # An open statement would keep the transaction from ending.
+            rows = cursor.fetchall()
+        if verify and _WRITTEN in columns:
+            del columns[columns.index(_WRITTEN) :]
+            for name, value in parameters.items():
+                for row in rows if is_long_number(value) else ():
+                    check_stored(name, value, row[len(columns) :])
+            if not columns:
+                return _count(connection, cursor)
+        return result_of([dict(zip(columns, row, strict=False)) for row in rows])
+
+
+def _count(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bytes:
+    count = cursor.rowcount
+    if count < 0:  # The sqlite3 module does not count for statements that start with WITH.
+        (count,) = connection.execute("SELECT changes()").fetchone()
+    return _ROWS[count] if count < len(_ROWS) else b'{"rows":%d}' % count
+
+
+class _Names(dict[str, None]):
+    """Stands in for parameters while a statement is compiled, and learns their names."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.found: list[str] = []
+
+    def __missing__(self, name: str) -> None:
+        if name not in self.found:
+            self.found.append(name)
+
+
+class _Authorizer:
+    """Keeps a statement off our tables, and learns to which others it writes."""
+
+    def __init__(self) -> None:
+        self.written: set[str] = set()
+
+    def __call__(
+        self, action: int, table: str | None, _column: str | None, database: str | None, trigger: str | None
+    ) -> int:
+        if action not in _WRITES or table is None:
+            return sqlite3.SQLITE_OK
+        if not table.lower().startswith(TABLE_PREFIX):
+            if database == "main" and not table.lower().startswith("sqlite_"):
+                self.written.add(table)
+            return sqlite3.SQLITE_OK
+        # The guards of the table that it writes to count there (sqlite_guard).
+        return sqlite3.SQLITE_OK if trigger is not None and trigger.startswith(GUARD_PREFIX) else sqlite3.SQLITE_DENY
+
+
+def _in_our_words(error: Exception) -> str:
+    text = str(error)
+    if "one statement at a time" in text:
+        return "it is more than one statement (a trigger can do the rest)"
+    if "has no name" in text:
+        return "its parameters must have names, as in :account"
+    if "not authorized" in text:
+        return f"it writes to a table of fencepost's own ({TABLE_PREFIX}…)"
+    return text
+
+
+def check_all(connection: sqlite3.Connection, statements: Iterable[Statement]) -> dict[str, str]:
+    """Check every statement. Returns, by effect, what is not there yet; raises ConfigurationError."""
+    missing: dict[str, str] = {}
+    for statement in statements:
+        try:
+            statement.check(connection)
+        except TableMissing as error:
+            missing[statement.effect] = str(error)
+    return missing

@@ -1,0 +1,66 @@
+"""Converts JSON values for SQLite, and detects numbers that a column's type affinity has rounded."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any
+
+from ...raft.values import encode, shown
+from ..common.sql_values import keeps_digits, misfit
+
+_SAFE_DIGITS = 15
+"""SQLite keeps this many digits when it converts between TEXT and REAL (Datatypes In SQLite, Type Affinity)."""
+_NUMBER = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d{1,9})?\s*", re.ASCII)
+_ADVICE = "send it as a string and store it in a TEXT column"
+
+
+def fit(name: str, value: Any) -> Any:
+    """The value as the sqlite3 module takes it. Raises :class:`NotBindable`, naming the value."""
+    if type(value) is str:
+        return value
+    if isinstance(value, int):
+        if not -(1 << 63) <= value < 1 << 63:
+            raise misfit(name, value, "which does not fit into 64 bits")
+    elif isinstance(value, dict | list):
+        return encode(value).decode()
+    elif isinstance(value, Decimal):
+        if not keeps_digits(float(value), value):
+            raise misfit(name, value, f"which SQLite would round; {_ADVICE}")
+        return float(value)
+    elif isinstance(value, bytes):
+        try:
+            return value.decode()
+        except UnicodeDecodeError:
+            return value
+    return value
+
+
+def is_long_number(value: Any) -> bool:
+    """Whether a column of another type could round this parameter."""
+    if type(value) is int:
+        return abs(value) > 1 << 53
+    text = str(value)
+    if text >= ":":  # The common case: it starts with a letter.
+        return False
+    return (len(text) > _SAFE_DIGITS or "e" in text.lower()) and _NUMBER.fullmatch(text) is not None
+
+
+def check_stored(name: str, value: Any, row: Sequence[Any]) -> None:
+    """Raises :class:`NotBindable` if the written row holds a rounded copy of a long number, and no exact one."""
+    if value in row:
+        return
+    exact = Decimal(str(value))
+    rounded = None
+    for cell in row:
+        # Rounding changes the type, and a conversion between INTEGER and a string of digits is exact.
+        if type(cell) is type(value) or ({type(cell), type(value)} == {str, int} and str(value).isdigit()):
+            continue
+        if (type(cell) is float or _NUMBER.fullmatch(str(cell))) and math.isclose(float(cell), exact, rel_tol=1e-14):
+            if keeps_digits(cell, exact) if isinstance(cell, float) else Decimal(cell) == exact:
+                return
+            rounded = cell
+    if rounded is not None:
+        raise misfit(name, value, f"which its column would store as {shown(rounded)}; {_ADVICE}")

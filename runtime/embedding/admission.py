@@ -1,0 +1,92 @@
+"""Checks of a user's state machine before a node replays the log into it."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from dataclasses import dataclass
+from typing import Any
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.logs import get_logger
+from ...raft.node.apply.machines import PreparingMachine
+
+_LOG = get_logger("fencepost.embedding")
+
+
+@dataclass(slots=True)
+class MachineUse:
+    """What nodes have done with one state machine object."""
+
+    initial: list[bytes] | None
+    """Its snapshot before the first node started; None if it could not make one."""
+    running: bool = False
+    changed: bool = False
+    keep_alive: object = None
+
+    def release(self, *, changed: bool) -> None:
+        self.running = False
+        self.changed = changed
+
+
+_USES: dict[int, MachineUse] = {}
+"""By ``id``: a machine need not be hashable, and a mark on it would end up in its snapshots."""
+
+
+def check_methods(machine: object) -> None:
+    """Raise :class:`ConfigurationError` if it can never work; warn if it works only until a snapshot is due."""
+    name = type(machine).__name__
+
+    def usable(method: str) -> bool:
+        function = getattr(machine, method, None)
+        is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        return callable(function) and not is_async
+
+    if not usable("apply"):
+        raise ConfigurationError(
+            f"{name}.apply is missing or async",
+            next_step="define it with a plain `def`; I/O belongs in an outbox effect",
+        )
+    needed = ("snapshot",) if isinstance(machine, PreparingMachine) else ("snapshot", "restore")
+    if missing := [method for method in needed if not usable(method)]:
+        _LOG.warning("state machine will fail when a snapshot is due", machine=name, missing_or_async=missing)
+
+
+def acquire(machine: object) -> MachineUse:
+    """Take ``machine`` for one node. If an earlier node changed it, reset it, or the log would be applied twice.
+
+    Raises :class:`ConfigurationError` if it is in use or cannot be reset."""
+    use = _USES.get(id(machine))
+    if use is None:
+        use = _USES[id(machine)] = MachineUse(_snapshot(machine))
+        try:
+            weakref.finalize(machine, _USES.pop, id(machine))
+        except TypeError:  # No weak references: keep it, so that no other object gets its id.
+            use.keep_alive = machine
+    if use.running or (use.changed and not _reset(machine, use.initial)):
+        why = "belongs to a running node" if use.running else "holds an earlier node's state and cannot be reset"
+        raise ConfigurationError(f"this {type(machine).__name__} {why}", next_step="give each Node a new state machine")
+    use.running = True
+    return use
+
+
+def _snapshot(machine: Any) -> list[bytes] | None:
+    try:
+        return None if inspect.iscoroutinefunction(machine.snapshot) else [bytes(each) for each in machine.snapshot()]
+    except Exception:  # Missing or unfinished; the machine still works until a snapshot is due.
+        return None
+
+
+def _reset(machine: Any, initial: list[bytes] | None) -> bool:
+    # An empty snapshot of a used machine is probably a stub, which would pass the comparison below.
+    if initial is None or not any(_snapshot(machine) or ()):
+        return False
+    try:
+        if isinstance(machine, PreparingMachine):
+            machine.adopt(machine.prepare(iter(initial)))
+        else:
+            machine.restore(list(initial))
+    except Exception as error:
+        _LOG.warning("state machine cannot restore its initial snapshot", exc_info=error)
+        return False
+    return _snapshot(machine) == initial

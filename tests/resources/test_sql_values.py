@@ -1,0 +1,172 @@
+"""A value reaches SQLite or PostgreSQL and comes back exactly, or its command fails and names it."""
+
+import ctypes
+import json
+from decimal import Decimal
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from structlog.testing import capture_logs
+
+from ..servers.postgres import postgres, postgres_server
+from ..strategies import exact, json_texts, number_texts, strings
+from .sql_databases import db, lite, pg
+
+__all__ = ["db", "lite", "pg", "postgres", "postgres_server"]
+
+TYPES = """CREATE DOMAIN quantity AS int; CREATE DOMAIN document AS jsonb; CREATE DOMAIN price AS numeric(9, 2);
+    CREATE TYPE item AS (n int, label text); CREATE TYPE mood AS ENUM ('good');"""
+PUT = "INSERT INTO t VALUES (:v) RETURNING v"
+TEXTS = strings.filter(lambda text: "\0" not in text)
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(
+    ("column", "good", "returned", "bad", "named"),
+    [
+        ("numeric", "98765432109876543.21", '"98765432109876543.21"', "true", "'v'"),
+        ("numeric(12, 2)", '"1.500"', '"1.50"', "1.005", "1.005, and its column keeps 2"),
+        ("numeric(12)", "100.0", '"100"', "0.05", "0.05"),
+        ("price", "19.99", '"19.99"', "19.999", "19.999"),
+        ("numeric(9, 2)[]", "[1.25]", '["1.25"]', "[1.255]", "'v[0]' is 1.255"),
+        ("int[]", "[[1,2.0],[3,null]]", "[[1,2],[3,null]]", "[1.9,2.5]", "'v[0]' is 1.9"),
+        ("quantity", "3", "3", "1.9", "1.9"),
+        ("quantity[]", "[3]", "[3]", "[true]", "'v[0]' is true"),
+        ("mood[]", '["good"]', '["good"]', '["bad"]', "bad"),
+        ("document", '{"a":1.000000000000000001}', '{"a":1.000000000000000001}', "1e999", "1e999"),
+        ("item", '{"n":1}', '{"n":1,"label":null}', '{"n":1.5}', "'v.n' is 1.5"),
+        ("real", "0.1", "0.1", "16777217", "16777217"),
+        ("float8", "0.10000000000000001", "0.1", "9007199254740993", "9007199254740993"),
+        ("point", "[1,2.5]", "[1,2.5]", '"(1,2)"', "::text::point"),
+        ("timestamp", '"2027-05-01T10:00:00Z"', '"2027-05-01 10:00:00"', '"2027-05-01T10:00:00+02:00"', "offset"),
+        ("time", '"10:00 PM +00:00"', '"22:00:00"', '"10:00-00:30"', "offset"),
+        ("date", '"2027-05-01T00:00:00Z"', '"2027-05-01"', '"2027-05-01 23:30"', "drop its time"),
+        ("daterange", '"[2027-05-01,2027-05-04)"', '"[2027-05-01,2027-05-04)"', '"May"', "May"),
+        ("tsrange", "[]", '"empty"', '"[2027-05-01 10:00 PST,)"', "offset"),
+        ("int4range", "[1,5]", '"[1,5)"', "[1.5,5]", "1.5"),
+        ("nummultirange", "[[1.5,2],[3]]", '"{[1.5,2),[3,)}"', "7", "'v' is 7"),
+    ],
+)
+def test_postgres_column(pg, column, good, returned, bad, named):
+    pg.effect(PUT, schema=f"{TYPES} CREATE TABLE t (v {column})")
+    refused, written = pg.send(bad, good)
+    assert written.error == ""
+    assert exact(written.result) == {"v": exact(returned)}
+    assert refused.status.name == "FAILED"
+    assert named in refused.error
+    assert pg.sql("SELECT count(*) FROM t") == [(1,)]
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize("expression", ["round(:v, 2)", ":v::numeric(9, 2)", ":v / 2.0 + 0.503"])
+def test_sql_may_round_explicitly(pg, expression):
+    pg.effect(f"INSERT INTO t VALUES ({expression})", schema="CREATE TABLE t (v numeric(9, 2), n numeric(3) DEFAULT 7)")
+    pg.send("1.005")
+    assert pg.sql("SELECT v FROM t") == [(Decimal("1.01"),)]
+
+
+@pytest.mark.servers
+def test_an_update_does_not_round(pg):
+    schema = "CREATE TABLE t (id text, v numeric(9, 2)); INSERT INTO t VALUES ('op1', 0), ('op2', 0)"
+    pg.effect("UPDATE t SET v = :v WHERE id = :operation_id", schema=schema)
+    assert pg.states("1.005", "1.25") == "failed succeeded"
+
+
+@pytest.mark.servers
+def test_nanoseconds_are_rounded_with_a_warning(pg):
+    pg.effect("SELECT :v::timestamptz AS v")
+    with capture_logs() as logs:
+        assert pg.send('"2027-05-01T10:00:00.123456789Z"')[0].result == b'{"v":"2027-05-01 10:00:00.123457+00"}'
+    assert [log["parameter"] for log in logs] == ["v"]
+
+
+@pytest.mark.parametrize("sql", [PUT, "INSERT INTO t VALUES (:v); -- done"])
+@pytest.mark.parametrize(
+    ("column", "good", "stored", "bad"),
+    [
+        ("", "0.30000000000000004", 0.30000000000000004, "98765432109876543.21"),
+        ("TEXT", '"98765432109876543.21"', "98765432109876543.21", "9223372036854775808"),
+        ("DECIMAL(20, 2)", '"19.9900000000000000"', 19.99, '"98765432109876543.21"'),
+        ("INTEGER", "9007199254740993", 9007199254740993, '"12345678901234567890123"'),
+        ("REAL", "9007199254740992", 2.0**53, "9007199254740993"),
+    ],
+)
+def test_sqlite_column(lite, sql, column, good, stored, bad):
+    lite.effect(sql, schema=f"CREATE TABLE t (v {column})")
+    refused, written = lite.send(bad, good)
+    assert refused.status.name == "FAILED"
+    assert f"'v' is {bad}" in refused.error
+    assert json.loads(written.result) == ({"v": stored} if sql == PUT else {"rows": 1})
+    assert lite.sql("SELECT v FROM t") == [(stored,)]
+
+
+def test_an_infinite_result_is_not_null(lite):
+    lite.effect("SELECT -1e999 AS v, NULL AS w")
+    assert lite.send(1)[0].result == b'{"v":"-Infinity","w":null}'
+
+
+def test_an_undecodable_payload_fails_alone(db):
+    db.effect(PUT, schema="CREATE TABLE t (v text)")
+    assert (
+        db.states("[" * 2000 + "]" * 2000, "[1e999]", '"\\ud800"', "9" * 5000, "{", "[]") == "failed " * 5 + "succeeded"
+    )
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(
+    ("column", "texts"),
+    [
+        ("jsonb", json_texts(TEXTS)),
+        ("jsonb[]", st.lists(json_texts(TEXTS), max_size=3).map(lambda items: f"[{','.join(items)}]")),
+        ("text[]", st.lists(TEXTS | st.none(), max_size=3).map(json.dumps)),
+        ("numeric", number_texts),
+        ("float8", st.floats(allow_nan=False, allow_infinity=False).map(repr)),
+    ],
+)
+@pytest.mark.endure
+def test_postgres_round_trip(pg, column, texts):
+    pg.effect(PUT, schema=f"CREATE TABLE t (v {column})")
+
+    @settings(max_examples=40)
+    @given(texts)
+    def check(text):
+        (outcome,) = pg.send(text)
+        assert outcome.error == ""
+        returned = exact(outcome.result)["v"]
+        assert (Decimal(returned) if column == "numeric" else returned) == exact(text)
+
+    check()
+
+
+def test_a_document_round_trips_through_a_text_column(db):
+    db.effect(PUT, schema="CREATE TABLE t (v text)")
+
+    @settings(max_examples=40)
+    @given(json_texts())
+    def check(text):
+        assert exact(json.loads(db.send(f"[{text}]")[0].result)["v"]) == [exact(text)]
+
+    check()
+
+
+@pytest.mark.parametrize("column", ["bigint", "real", "numeric(30, 2)", "text"])
+@pytest.mark.endure
+def test_a_number_keeps_its_digits_or_fails(db, column):
+    db.effect(PUT, schema=f"CREATE TABLE t (v {column})")
+    seen = set()
+
+    @settings(max_examples=25)
+    @given(number_texts)
+    def check(text):
+        sent = Decimal(text)
+        digits = len("".join(map(str, sent.as_tuple().digits)).rstrip("0")) or 1
+        for outcome in db.send(text, f'"{text}"'):
+            seen.add(outcome.status.name)
+            if outcome.result and Decimal(exact(outcome.result)["v"]) != sent:
+                stored = json.loads(outcome.result)["v"]
+                assert isinstance(stored, float)
+                assert sent in {Decimal(f"{each:.{digits - 1}e}") for each in (stored, ctypes.c_float(stored).value)}
+
+    check()
+    assert seen == {"SUCCEEDED", "FAILED"}

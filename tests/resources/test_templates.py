@@ -1,0 +1,120 @@
+"""A value is escaped for its place in a template: the standard parser of each format reads it back unchanged."""
+
+import csv
+import io
+import json
+from urllib.parse import parse_qs
+from xml.etree import ElementTree
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+from structlog.testing import capture_logs
+
+from fencepost.resources.common.payload_template import NotBindable, Values
+from fencepost.resources.file.effect import Step
+from fencepost.resources.http.effect import HttpEffect, RequestTemplate
+
+from .subjects import attempt_of
+
+JSON, FORM = "application/json", "application/x-www-form-urlencoded"
+
+
+def bind(payload, path="/", body="", kind=JSON):
+    return RequestTemplate("api", "send", HttpEffect(path, body=body, content_type=kind)).bind(attempt_of(payload))
+
+
+def form(text):
+    return parse_qs(text, keep_blank_values=True)["t"][0]
+
+
+def column(text, delimiter=","):
+    [[_, value, _]] = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter)
+    return value
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "read"),
+    [
+        (JSON, '{{"a\\"": "\\\\", "t": "{v}"}}', lambda text: json.loads(text)["t"]),
+        (JSON, '{{"{v}": 1}}', lambda text: next(iter(json.loads(text)))),
+        ("application/vnd.api+json; charset=utf-8", '[1, "{v}"]', lambda text: json.loads(text)[1]),
+        (JSON, "[{v:json}]", lambda text: json.loads(text)[0]),
+        ("text/plain", '{{"t": "{v}"}}', lambda text: json.loads(text)["t"]),
+        ("text/plain", '"{v}"', lambda text: text[1:-1]),
+        (FORM, "a=1&t={v}", form),
+        (FORM, 'a=1&t={{"t":"{v}"}}', lambda text: json.loads(form(text))["t"]),
+        ("text/xml", "<a>{v}</a>", lambda text: ElementTree.fromstring(text).text or ""),
+        ("text/xml", "<a><![CDATA[{v}]]></a>", lambda text: ElementTree.fromstring(text).text or ""),
+        ("application/soap+xml", "<a t='{v}'/>", lambda text: ElementTree.fromstring(text).get("t")),
+        ("text/csv", "a,{v},b", column),
+        ("text/csv", 'a,"{v}",b', column),
+        ("text/csv", "a;{v};b", lambda text: column(text, ";")),
+    ],
+)
+@settings(max_examples=20)
+@given(st.text("\"'\\<>&=%+;,]{} \r\n\t1ü😀"))
+@example('27" ]]> a&b=c+%20,;\r\nD:\\new')
+def test_text_survives_its_place(kind, body, read, text):
+    assert read(bind({"v": text}, body=body, kind=kind).body.decode()) == text
+
+
+@pytest.mark.parametrize(
+    ("body", "payload", "sent"),
+    [
+        ('{{"t": {v}}}', {"v": '1, "admin": true'}, '{"t": "1, \\"admin\\": true"}'),
+        ('{{"t": {v}}}', b'{"v": 98765432109876543.21}', '{"t": 98765432109876543.21}'),
+        ('{{"t": {payload}, "s": "{payload}"}}', b'["a"]', '{"t": ["a"], "s": "[\\"a\\"]"}'),
+        ('{{"t": {a}.{b}}}', {"a": 1, "b": "05"}, '{"t": 1.05}'),
+        ('{{"t": [{v:raw}]}}', {"v": "1,2"}, '{"t": [1,2]}'),
+        ("[{v}] {operation_id}", {"v": "warn"}, "[warn] a"),
+        ("{v}", {"v": '{"a": 1}'}, '{"a": 1}'),
+        ("{event.id}", {"event.id": "flat", "event": {"id": "nested"}}, "flat"),
+        ("{a.b.c-d}", {"a.b": {"c-d": "nested"}}, "nested"),
+    ],
+)
+def test_json_bodies(body, payload, sent):
+    assert bind(payload, body=body).body.decode() == sent
+
+
+def test_a_numeric_string_outside_quotes_is_sent_as_a_number_with_a_warning():
+    with capture_logs() as logs:
+        assert bind({"v": "12.50"}, body='{{"t": {v}}}').body == b'{"t": 12.50}'
+    assert "{v:json}" in logs[0]["next_step"]
+
+
+def test_a_body_is_encoded_in_its_declared_charset():
+    assert bind({"v": "ü"}, body="={v}", kind="text/plain; charset=ISO-8859-1").body == b"=\xfc"
+
+
+@pytest.mark.parametrize(
+    ("value", "place", "says"),
+    [
+        *(("", {"path": path}, "'v' is empty") for path in ("/c/{v}", "/c/{v}/", "/c/{v}.json", "/c/{v}?all=1")),
+        ("", {"path": "/c/{v}{v}"}, "segment 2"),
+        (".", {"path": "/c/{v}"}, "segment 2"),
+        ("..", {"path": "/c/{v}"}, "segment 2"),
+        (None, {"path": "/c/{v}"}, "'v' is null"),
+        ({"a": 1}, {"path": "/c/{v.b}"}, "no 'v.b'.*it has v.a"),
+        ("\0", {"body": "<a>{v}</a>", "kind": "text/xml"}, "'v' contains U.0000"),
+        ("a,b", {"body": "1,x{v}", "kind": "text/csv"}, "'v' needs quoting"),
+        ('0, "a": 0', {"body": '{{"t": {v}.5}}'}, "'v' would change"),
+        ("€", {"body": "={v}", "kind": "text/plain; charset=latin-1"}, "'€' cannot be written"),
+    ],
+)
+def test_a_value_that_cannot_go_there_is_named(value, place, says):
+    with pytest.raises(NotBindable, match=says):
+        bind({"v": value}, **place)
+
+
+def test_an_affix_or_a_query_value_may_be_empty():
+    assert bind({"v": ""}, "/{v}items{v}/?q={v}").path == "/items/?q="
+
+
+def test_a_file_is_escaped_by_its_extension_and_needs_a_name():
+    step = Step("files", "put", ["write", "out/{v}.xml", "<a>{v}</a>"])
+    with capture_logs() as logs:
+        assert step.bind(Values(attempt_of({"v": "a/&"}))) == ("out/a/&.xml", b"<a>a/&amp;</a>")
+    assert "subdirectory" in logs[0]["event"]
+    with pytest.raises(NotBindable, match="'v' is empty"):
+        step.bind(Values(attempt_of({"v": ""})))

@@ -1,0 +1,92 @@
+"""The endpoints a client knows, and its guess which of them leads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from ...raft.core.errors import FencepostError, HandshakeRefused
+from .link import Endpoint
+
+ENDPOINTS_MAX = 64
+"""Given and learned ones together: hints come from outside, so they are bounded."""
+
+
+class Endpoints:
+    """Those that were given, in their order, then those that were learned from the cluster."""
+
+    def __init__(self, addresses: Sequence[str], make: Callable[[str, bool], Endpoint]) -> None:
+        self._make = make
+        self._by_address: dict[str, Endpoint] = {}
+        for address in addresses:
+            if address not in self._by_address:
+                self._by_address[address] = make(address, True)
+        self.target = next(iter(self._by_address.values()))
+        """The endpoint that is thought to lead."""
+
+    def __iter__(self) -> Iterator[Endpoint]:
+        return iter(list(self._by_address.values()))
+
+    def at(self, address: str) -> Endpoint | None:
+        """The endpoint of an address, learned if need be; None for what is no address."""
+        endpoint = self._by_address.get(address)
+        if endpoint is None and len(self._by_address) < ENDPOINTS_MAX:
+            try:
+                endpoint = self._make(address, False)
+            except FencepostError:
+                return None
+            self._by_address[address] = endpoint
+        return endpoint
+
+    def learn(self, address: str, cluster_id: str) -> Endpoint | None:
+        """An address that a node named. Seen from here it may belong to another cluster, which must be refused."""
+        endpoint = self.at(address)
+        if endpoint is not None and not endpoint.listed:
+            endpoint.cluster_id = cluster_id
+        return endpoint
+
+    def learn_members(self, members: Mapping[str, str], cluster_id: str, *, complete: bool) -> None:
+        """Add ``members`` (node id to address). If the list is ``complete``, forget former members that are gone."""
+        for endpoint in self:
+            in_use = endpoint.listed or endpoint.link or endpoint.connecting or endpoint is self.target
+            if complete and not in_use and endpoint.address not in members.values():
+                del self._by_address[endpoint.address]
+        connected = {endpoint.node_id for endpoint in self if endpoint.link is not None}
+        for node_id, address in members.items():
+            if node_id not in connected and (learned := self.learn(address, cluster_id)):
+                learned.node_id = node_id
+
+    def learn_from(self, other: Endpoints) -> None:
+        """Copy what another loop's engine knows. Only reads ``other``, which may be in use on its own thread."""
+        for known in other:
+            endpoint = self.learn(known.address, known.cluster_id)
+            if endpoint is not None and known is other.target:
+                self.target = endpoint
+
+    def overload(self) -> str:
+        """For an error message: why a node turned the connection away, in parentheses; or empty."""
+        return next((f" ({each.address}: {each.said})" for each in self if each.overloaded and not each.link), "")
+
+    def rotation(self) -> list[Endpoint]:
+        """Every endpoint once, beginning with the target."""
+        endpoints = list(self._by_address.values())
+        at = endpoints.index(self.target)
+        return endpoints[at:] + endpoints[:at]
+
+    def move_on_from(self, endpoint: Endpoint) -> None:
+        """Stop taking ``endpoint`` for the leader."""
+        if endpoint is self.target:
+            order = self.rotation()
+            self.target = order[1 % len(order)]
+
+    @property
+    def any_up(self) -> bool:
+        return any(endpoint.link is not None for endpoint in self._by_address.values())
+
+    def common_refusal(self) -> HandshakeRefused | None:
+        """A refusal, if every endpoint refused the handshake: waiting will not change that."""
+        refusals = [endpoint.refusal for endpoint in self._by_address.values()]
+        return refusals[0] if all(refusals) else None
+
+    def tried(self) -> list[str]:
+        """One line for each endpoint that was given or tried."""
+        return [e.line() for e in self._by_address.values() if e.listed or e.said != "not tried"]

@@ -1,0 +1,88 @@
+"""One engine for each event loop and process that uses a client: sockets and futures cannot be shared."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+
+from .engine import Engine
+from .requests import closed_error
+
+
+class Engines:
+    """Thread-safe without a lock, which a fork could leave held: a loop's entry is added only by its own thread."""
+
+    def __init__(self, make: Callable[[], Engine]) -> None:
+        self._make = make
+        self._closed = False
+        # The process id covers servers that fork from C and skip Python's fork hooks.
+        self._engines: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Engine, AsyncGenerator[None, None]]] = {}
+        self.latest = make()
+        """The engine that the next one learns the cluster from. The first is never connected."""
+        _ALL.add(self)
+
+    def current(self) -> Engine:
+        """The engine of the running loop. Raises :class:`TransportError` after :meth:`close`."""
+        if self._closed:
+            raise closed_error()
+        key = (os.getpid(), asyncio.get_running_loop())
+        entry = self._engines.get(key)
+        if entry is not None:
+            return entry[0]
+        for pid, loop in self._engines.copy():
+            if loop.is_closed():
+                self._engines.pop((pid, loop), None)
+        engine = self._make()
+        engine.learn_from(self.latest)
+        self.latest = engine
+        self._engines[key] = (engine, _close_with_loop(engine))
+        return engine
+
+    async def close(self) -> None:
+        """Close every engine of this process, and wait for that of the running loop."""
+        if self._closed:
+            return
+        self._closed = True
+        for (pid, loop), (engine, guard) in self._engines.copy().items():
+            if pid != os.getpid():
+                continue
+            if loop is asyncio.get_running_loop():
+                await guard.aclose()
+            else:
+                with suppress(RuntimeError):  # That loop is closed already.
+                    loop.call_soon_threadsafe(engine.abort)
+
+    def after_fork(self) -> None:
+        inherited, self._engines = self._engines, {}
+        _INHERITED.append(inherited)
+        for engine, _ in inherited.values():
+            engine.disown()
+
+
+def _close_with_loop(engine: Engine) -> AsyncGenerator[None, None]:
+    """A suspended async generator is asyncio's only shutdown hook: ``asyncio.run`` closes it before the loop."""
+
+    async def hold() -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            await engine.close()
+
+    guard = hold()
+    with suppress(StopIteration):
+        guard.asend(None).send(None)
+    return guard
+
+
+def _after_fork() -> None:
+    for engines in _ALL:
+        engines.after_fork()
+
+
+_ALL: weakref.WeakSet[Engines] = weakref.WeakSet()
+_INHERITED: list[object] = []
+"""Never freed: finalising a parent's loop would unregister its sockets from the poller that both processes share."""
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,312 @@
+"""The search for the endpoint that leads: links made, lost and silent, hints followed, questions asked.
+
+It holds no request. Whoever does (:class:`~.client_engine.Engine`) asks it for a link to send on, tells
+it what the nodes answered, and is told when it is worth asking again. Calls wait in
+:meth:`LeaderSearch.leader` for the same probes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Protocol
+
+from ...raft.core.errors import HandshakeRefused, TransportError
+from ...raft.ports import Answer, Randomness
+from ..address import Resolver
+from ..alarm import Alarm
+from ..backoff import jittered_s
+from .endpoints import Endpoints
+from .link import ClientLink, Endpoint, LinkOwner
+from .requests import last_leader_of
+
+SWEEP_S = 0.25
+SILENT_SWEEPS = 4
+"""A link that owes answers and gives no byte for so many sweeps (a second) is given up. Its node may
+be stopped with its sockets open, and only silence tells."""
+HEDGE_S = 0.3
+"""When a connect takes longer, the next endpoint is tried beside it."""
+LATE_SWEEPS = 4
+"""After so many sweeps without an answer to a request, the client checks that its node still leads."""
+PROBE_PAUSE_S = 0.1
+"""Between rounds of probes while a call waits for a leader."""
+MEMBERS_REFRESH_S = 10
+"""How often a client that is submitting asks the leader who the members are."""
+
+_S = 1_000_000_000
+
+
+class SearchOwner(LinkOwner, Protocol):
+    """Whoever has requests to send."""
+
+    closed: bool
+
+    @property
+    def waiting(self) -> bool:
+        """There is something to send."""
+
+    def may_send(self) -> None:
+        """An endpoint has come, gone or been found to lead: look again at what waits."""
+
+    def leader_confirmed(self, link: ClientLink) -> None:
+        """This node leads and hears a quorum: what is late elsewhere can be asked here."""
+
+    def refused_by_all(self, refusal: HandshakeRefused) -> None:
+        """Every endpoint says that this client does not belong there: waiting will not change it."""
+
+    def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]: ...
+
+
+class LeaderSearch:
+    """The endpoints, and the guess which of them leads. ``wake`` is set to when it is worth asking again."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        owner: SearchOwner,
+        *,
+        cluster_id: str,
+        connect_timeout_s: float,
+        now_ns: Callable[[], int],
+        randomness: Randomness,
+        resolver: Resolver,
+        wake: Alarm,
+    ) -> None:
+        self._owner = owner
+        self._cluster_id = cluster_id
+        self._connect_timeout_s = connect_timeout_s
+        self._now = now_ns
+        self._randomness = randomness
+        self._resolver = resolver
+        self._wake_alarm = wake
+        self.endpoints = Endpoints(addresses, self._new_endpoint)
+        self._hold_until_ns = 0
+        self._redirects = 0
+        self._leaderless_sweeps = 0
+        self._trusted_sweeps = 0
+        """Sweeps until late answers are a reason to probe again."""
+        self._refresh_at_ns = 0
+        self._probing: dict[Endpoint, bool] = {}
+        """Probes in flight, and whether everyone else is asked if that endpoint is no confirmed leader."""
+        self._found: asyncio.Future[Endpoint] | None = None
+
+    def _new_endpoint(self, address: str, listed: bool) -> Endpoint:
+        return Endpoint(
+            address,
+            listed=listed,
+            randomness=self._randomness,
+            resolver=self._resolver,
+            connect_timeout_s=self._connect_timeout_s,
+            cluster_id=self._cluster_id,
+        )
+
+    # -- a link to send on --------------------------------------------------------------------------
+
+    def link(self) -> ClientLink | None:
+        """The link of the endpoint that is thought to lead, or None while one is looked for."""
+        link = self.endpoints.target.link
+        if link is None or self._hold_until_ns:
+            now = self._now()
+            if now < self._hold_until_ns:
+                self._wake_alarm.set(self._hold_until_ns)
+                return None
+            self._hold_until_ns = 0
+            if link is None:
+                self._seek(now)
+                link = self.endpoints.target.link
+        return link
+
+    def _seek(self, now: int) -> None:
+        """There is work and the target has no link: use another live one, or connect."""
+        order = self.endpoints.rotation()
+        for endpoint in order:
+            if endpoint.link is not None:
+                self.endpoints.target = endpoint
+                return
+            if endpoint.connecting:
+                hedge_at = endpoint.attempt_since_ns + int(HEDGE_S * _S)
+                if now < hedge_at:
+                    self._wake_alarm.set(hedge_at)
+                    return
+            elif endpoint.not_before_ns <= now:
+                self.endpoints.target = endpoint
+                endpoint.connect(self._owner, now, self._connected)
+                self._wake_alarm.set(now + int(HEDGE_S * _S))
+                return
+        later = [endpoint.not_before_ns for endpoint in order if not endpoint.connecting]
+        if later:
+            self._wake_alarm.set(min(later))
+
+    # -- links --------------------------------------------------------------------------------------
+
+    def connect(self, endpoint: Endpoint) -> asyncio.Task[ClientLink]:
+        """Connect, whatever the endpoint's back-off says; joins an attempt that is under way."""
+        return endpoint.connect(self._owner, self._now(), self._connected)
+
+    def _connected(self, endpoint: Endpoint, error: BaseException | None) -> None:
+        if self._owner.closed:
+            if endpoint.link is not None:
+                endpoint.link.abort("the client was closed")
+            return
+        if error is None:
+            endpoint.backoff.reset()
+            endpoint.not_before_ns = 0
+            endpoint.refusal = None
+            endpoint.said = "up"
+            if self.endpoints.target.link is None:
+                self.endpoints.target = endpoint
+            if endpoint in self._probing:
+                self._probe(endpoint, widen=self._probing.pop(endpoint))
+        else:
+            self._gone(endpoint, error)
+            if self._probing.pop(endpoint, False):
+                self._probe_all()
+            refusal = self.endpoints.common_refusal()
+            if refusal is not None:
+                self._owner.refused_by_all(refusal)
+        self._owner.may_send()
+
+    def _gone(self, endpoint: Endpoint, error: BaseException) -> None:
+        endpoint.failed(error, self._now() + int(endpoint.backoff.next_s() * _S))
+        self.endpoints.move_on_from(endpoint)
+
+    def lost(self, link: ClientLink) -> bool:
+        """A link has ended. False if it was not the one in use."""
+        endpoint = link.endpoint
+        if endpoint.link is not link:
+            return False
+        endpoint.link = None
+        self._gone(endpoint, TransportError(f"connection lost ({link.why})"))
+        return True
+
+    def sweep_links(self, sweep_s: float) -> None:
+        """One interval of ``sweep_s`` seconds has passed: give up what has been silent for too long."""
+        for endpoint in self.endpoints:
+            link = endpoint.link
+            if link is None:
+                continue
+            if link.outstanding <= 0:
+                link.heard = True  # It owes nothing; its silence means nothing.
+            silent = link.sweep()
+            if silent >= SILENT_SWEEPS:
+                link.abort(f"no answer for {sweep_s * SILENT_SWEEPS:g} s")
+                # The operating system reports the end of an aborted connection a turn later.
+                self._owner.link_lost(link)
+                # It may be named as the leader by followers that have not noticed yet.
+                endpoint.not_before_ns = self._now() + 2 * _S
+            elif silent:
+                link.ping(silent)
+
+    @property
+    def owed(self) -> bool:
+        """An answer is due on some link."""
+        return any(endpoint.link is not None and endpoint.link.outstanding for endpoint in self.endpoints)
+
+    # -- what the nodes say -------------------------------------------------------------------------
+
+    def executed_by(self, endpoint: Endpoint, now: int) -> None:
+        """It executed something: if it is the target, the search has found what it looked for."""
+        if endpoint is self.endpoints.target:
+            self._redirects = 0
+            self._leaderless_sweeps = 0
+            if now >= self._refresh_at_ns:
+                self._refresh_at_ns = now + MEMBERS_REFRESH_S * _S
+                self._probe(endpoint)
+
+    def not_the_leader(self, link: ClientLink, answer: Answer) -> None:
+        """Follow the hint, unless it leads in circles or to an endpoint that has just failed."""
+        endpoint, hint = link.endpoint, answer.detail
+        if endpoint.probed_term != answer.term:  # What it said when asked for its status tells more.
+            term = f" in term {answer.term}" if answer.term else ""
+            endpoint.said = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
+        if endpoint is not self.endpoints.target or self._hold_until_ns:
+            return
+        now = self._now()
+        leader = self.endpoints.learn(hint, link.cluster_id) if hint else None
+        if leader is not None and leader is not endpoint and leader.not_before_ns <= now:
+            self.endpoints.target = leader
+            self._redirects += 1
+            if self._redirects <= 2:
+                return
+        else:
+            self.endpoints.move_on_from(endpoint)
+        # Nobody leads, or they name one another: an election is under way. Ask again, but not in a storm.
+        self._hold_until_ns = now + int(jittered_s(self._randomness, 0.05, 0.2) * _S)
+
+    # -- asking -------------------------------------------------------------------------------------
+
+    async def leader(self) -> Endpoint | None:
+        """Wait until a node says that it leads. None if no endpoint can be reached, or the client was closed."""
+        if self._found is None:
+            self._found = asyncio.get_running_loop().create_future()
+        found = self._found
+        failures = {endpoint: endpoint.failures for endpoint in self.endpoints}
+        self._probe(self.endpoints.target, widen=True)
+        while not self._owner.closed:
+            await asyncio.wait({found}, timeout=PROBE_PAUSE_S)
+            if found.done():
+                return found.result()
+            if all(each.link is None and each.failures > failures.get(each, 0) for each in self.endpoints):
+                break
+            self._probe_all()
+        return None
+
+    def sweep_requests(self, *, late: bool) -> None:
+        """Probe while requests have no leader to go to, or an answer is ``late``: a leader that is cut off from its
+        peers still answers pings. A slow effect is the usual cause, so the leader is asked alone first."""
+        leaderless = self._owner.waiting or self._hold_until_ns
+        self._leaderless_sweeps = self._leaderless_sweeps + 1 if leaderless else 0
+        self._trusted_sweeps -= 1
+        if self._leaderless_sweeps >= 2:
+            self._probe_all()
+        elif late and self._trusted_sweeps <= 0:
+            self._probe(self.endpoints.target, widen=True)
+
+    def _probe_all(self) -> None:
+        now = self._now()
+        for endpoint in self.endpoints:
+            if endpoint.link is not None or endpoint.not_before_ns <= now:
+                self._probe(endpoint)
+
+    def _probe(self, endpoint: Endpoint, *, widen: bool = False) -> None:
+        if endpoint in self._probing or self._owner.closed:
+            return
+        self._probing[endpoint] = widen
+        if endpoint.link is None:
+            self.connect(endpoint)
+        else:
+            self._owner.call_on(endpoint.link, "status", {}).add_done_callback(partial(self._probed, endpoint.link))
+
+    def _probed(self, link: ClientLink, future: asyncio.Future[Any]) -> None:
+        widen = self._probing.pop(link.endpoint, False)
+        status = None if future.exception() else future.result()
+        leads = not link.closed and isinstance(status, dict) and self.heard(link, status)
+        if widen and not leads:
+            self._probe_all()
+
+    def heard(self, link: ClientLink, status: dict[str, Any]) -> bool:
+        """Learn members and leader from a node's status. Returns whether it is the leader and hears a quorum."""
+        endpoint = link.endpoint
+        role, term, leader = status.get("role"), status.get("term", 0), status.get("leader")
+        endpoint.probed_term = term
+        endpoint.said = f"up, {role} in term {term}, " + (f"leader {leader}" if leader else last_leader_of(status))
+        link.leader_term = term if role == "leader" else 0
+        leads = role == "leader" and all(each.link.leader_term <= term for each in self.endpoints if each.link)
+        confirmed = leads and bool(status.get("confirmed", True))
+
+        members = {node: peer.get("client_address") or "" for node, peer in (status.get("peers") or {}).items()}
+        if address := status.get("leader_client_address"):
+            members[leader or ""] = address
+        self.endpoints.learn_members(members, link.cluster_id, complete=confirmed)
+
+        if confirmed:
+            self._trusted_sweeps = LATE_SWEEPS
+            self._owner.leader_confirmed(link)
+        if leads:
+            self.endpoints.target = endpoint
+            self._owner.may_send()
+            if self._found is not None:
+                self._found.set_result(endpoint)
+                self._found = None
+        return confirmed

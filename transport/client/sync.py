@@ -1,0 +1,178 @@
+"""A blocking client: the async one, on an event loop in a background thread."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+import queue
+import threading
+import weakref
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from ...raft.core.errors import FencepostError
+from ...raft.outbox.codec import Command
+from ...raft.ports import Answer, Wait
+from .api import Client
+from .requests import closed_error
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _blocking(
+    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[SyncClient, P], T]:
+    @functools.wraps(method)
+    def call(self: SyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        future = self._start(method(self._client, *args, **kwargs))
+        try:
+            return future.result()
+        finally:
+            future.cancel()  # After KeyboardInterrupt, stop retrying.
+
+    return call
+
+
+class SyncClient:
+    """:class:`Client` for Django, Flask and scripts: the same methods, arguments and errors, without ``await``.
+
+    Create one and share it between threads. It may be created and used before a fork: each process starts its own
+    background thread and connections on first use. Closing it is optional::
+
+        client = SyncClient(["127.0.0.1:7101", "127.0.0.1:7102"])
+        answer = client.submit(Command("op-1", "ledger", "credit", "", b"{}"))
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        *,
+        cluster_id: str = "",
+        connect_timeout_s: float = 2.0,
+        timeout_s: float = 30.0,
+        unreachable_after_s: float | None = None,
+    ) -> None:
+        self._client = Client(
+            endpoints,
+            cluster_id=cluster_id,
+            connect_timeout_s=connect_timeout_s,
+            timeout_s=timeout_s,
+            unreachable_after_s=unreachable_after_s,
+        )
+        self._workers: dict[int, _Worker] = {}
+        weakref.finalize(self, _stop, self._workers)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End this process's requests (OutcomeUnknown for those that were sent), connections and thread. Bounded."""
+        worker = self._worker()
+        worker.stop()
+        if worker.is_alive():
+            worker.join()
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The addresses that were given and those that were learned."""
+        return self._client.endpoints
+
+    submit = _blocking(Client.submit)
+    propose = _blocking(Client.propose)
+    cancel = _blocking(Client.cancel)
+    redrive = _blocking(Client.redrive)
+    resolve = _blocking(Client.resolve)
+    discard = _blocking(Client.discard)
+    call = _blocking(Client.call)
+    call_all = _blocking(Client.call_all)
+
+    def submit_many(
+        self, commands: Iterable[Command], *, wait: Wait = Wait.DONE, window: int = 256, timeout_s: float | None = None
+    ) -> Iterator[tuple[Command, Answer | FencepostError]]:
+        """As :meth:`Client.submit_many`. ``commands`` is read on the calling thread, so it may use a database."""
+        pending: dict[Future[Answer], Command] = {}
+        ended: queue.SimpleQueue[Future[Answer]] = queue.SimpleQueue()
+
+        def drain(keep: int) -> Iterator[tuple[Command, Answer | FencepostError]]:
+            while len(pending) > keep or not ended.empty():
+                future = ended.get()
+                error = future.exception()
+                yield pending.pop(future), error if isinstance(error, FencepostError) else future.result()
+
+        try:
+            for command in commands:
+                future = self._start(self._client.submit(command, wait=wait, timeout_s=timeout_s))
+                pending[future] = command
+                future.add_done_callback(ended.put)
+                yield from drain(max(window, 1) - 1)
+        except Exception:
+            yield from drain(0)
+            raise
+        else:
+            yield from drain(0)
+        finally:
+            for future in pending:
+                future.cancel()
+
+    def _start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        return self._worker().submit(work)
+
+    def _worker(self) -> _Worker:
+        pid = os.getpid()
+        # setdefault is atomic, so no lock is needed that a fork could leave held.
+        return self._workers.get(pid) or self._workers.setdefault(pid, _Worker(self._client))
+
+
+def _stop(workers: dict[int, _Worker]) -> None:
+    if worker := workers.get(os.getpid()):
+        worker.stop()
+
+
+class _Worker(threading.Thread):
+    """The event loop of one process, started by its first request."""
+
+    def __init__(self, client: Client) -> None:
+        super().__init__(name="fencepost-client", daemon=True)
+        self._client = client
+        self._lock = threading.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = False
+
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        with self._lock:
+            if self._closed:
+                work.close()
+                raise closed_error()
+            if self._loop is None:
+                # Not the program's loop policy: asyncio's own loop leaves no native state behind in a fork.
+                self._loop = asyncio.SelectorEventLoop()
+                try:
+                    self.start()
+                except RuntimeError:  # No thread to be had; the next request tries again.
+                    self._loop.close()
+                    self._loop = None
+                    raise
+            return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def stop(self) -> None:
+        with self._lock:
+            if self._loop is not None and not self._closed:
+                self._loop.call_soon_threadsafe(self._loop.stop)
+            self._closed = True
+
+    def run(self) -> None:
+        assert self._loop is not None
+        self._loop.run_forever()
+        self._loop.run_until_complete(self._finish())
+        self._loop.close()
+
+    async def _finish(self) -> None:
+        await self._client.close()
+        # Closing has failed every request; their callers still have to be told.
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
