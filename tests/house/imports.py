@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from .tree import ROOT
+
 
 class Import(NamedTuple):
     importer: str
@@ -48,7 +50,7 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 ROOMS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
     *("raft.values", "raft.fsync", "raft.logs"),
-    *("storage", "transport", "cli", "jepsen"),
+    *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.core": frozenset(),
@@ -62,17 +64,12 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.effects": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
     "storage": frozenset({"raft.core", "raft.ports"}),
     "transport": frozenset({"raft.core", "raft.ports", "raft.outbox"}),
-    "cli": frozenset(ROOMS) - {"jepsen"},
-    "jepsen": frozenset(ROOMS),
+    "resources": frozenset({"raft.core", "raft.ports"}),
+    "runtime": frozenset(ROOMS) - {"cli", "jepsen"},
+    "jepsen": frozenset(ROOMS) - {"cli"},
+    "cli": frozenset(ROOMS),
 }
 OF_THE_OUTBOX_TRANSPORT_KNOWS = "raft.outbox.codec"
-COMMANDS_OF_THE_PROOF = {
-    "cli.commands.jepsen": "jepsen.checkers",
-    "cli.commands.jepsen_runs": "jepsen.proof",
-    "cli.commands.debug": "jepsen.crashes",
-}
-"""A command that runs a part of the proof reaches up for that part, while it runs: that nothing of it is loaded
-before is shown by `tests/cli/test_main.py`."""
 
 # Libraries and modules of Python. Where a room is not named, anything but the last table is allowed.
 ALWAYS = frozenset({"__future__"})
@@ -81,7 +78,7 @@ OUTBOX_MAY_USE = CORE_MAY_USE | {
     *("google_crc32c", "hashlib", "json", "msgspec", "msgpack"),
     *("bisect", "functools", "heapq", "itertools", "math", "operator", "struct"),
 }
-ONLY_IN: dict[str, str] = {"click": "cli", "rich": "cli", "uvloop": "cli", "prometheus_client": "cli"}
+ONLY_IN: dict[str, str] = {"click": "cli", "rich": "cli", "uvloop": "cli", "prometheus_client": "runtime"}
 
 
 def room_of(module: str) -> str | None:
@@ -110,18 +107,24 @@ def complaint(found: Import) -> str | None:
     return None
 
 
+def _folder(module: str) -> str:
+    """The folder of resources/ that a module is in; empty if it is in none."""
+    name = [*module.split("."), ""][1]
+    return name if (ROOT / "resources" / name).is_dir() else ""
+
+
 def _complaint_inside(found: Import, room: str) -> str | None:
     if found.imported.split(".")[0] == "fencepost":
         return "imports inside the package are relative, and nobody inside uses the front door"
     target = room_of(found.imported)
     if target is None:
         return f"{found.imported} is the front door or no room of the house"
+    if target == room == "resources":
+        ours, theirs = (_folder(name) for name in (found.importer, found.imported))
+        return None if theirs in (ours, "common", "") else f"only the registry may load the kind {theirs}"
     if target == room or (target == "raft.values" and room != "raft.core"):
         return None
     if target in ("raft.fsync", "raft.logs") and room not in ("raft.core", "raft.outbox", "raft.values"):
-        return None
-    reached = COMMANDS_OF_THE_PROOF.get(found.importer)
-    if reached is not None and found.imported.startswith(f"{reached}."):
         return None
     if target not in MAY_IMPORT[room]:
         return f"{room} may not import {target}"
