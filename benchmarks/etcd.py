@@ -9,11 +9,12 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.jepsen.cluster.servers import Server
 
 KEY_BYTES = 16
 PUT_PATH = "/etcdserverpb.KV/Put"
@@ -82,33 +83,28 @@ def _quantile(ordered: list[int], share: float) -> float:
 def running(directory: Path, value_bytes: int) -> Iterator[Etcd]:
     """Start three etcd processes under ``directory``, wait for a leader, end them again."""
     directory.mkdir(parents=True)
-    addresses = free_peer_addresses(["a", "b", "c"])
-    clients = {name: f"{host}:{int(port) + 100}" for name, (host, port) in _split(addresses).items()}
-    initial = ",".join(f"{name}=http://{address}" for name, address in addresses.items())
-    processes = []
-    try:
-        for name, peer in addresses.items():
-            command = [
-                "etcd", "--name", name, "--data-dir", str(directory / name),
-                "--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}",
-                "--listen-client-urls", f"http://{clients[name]}", "--advertise-client-urls", f"http://{clients[name]}",
-                "--initial-cluster", initial, "--initial-cluster-state", "new", "--log-level", "error",
-            ]  # fmt: skip
-            log = (directory / f"{name}.log").open("wb")
-            processes.append(subprocess.Popen(command, stdout=log, stderr=log))
-            log.close()
+    peers = free_peer_addresses(["a", "b", "c"])
+    with ExitStack() as stack:
+        members = [stack.enter_context(_Member(directory, name, peers)) for name in peers]
         body = directory / "put.bin"
         body.write_bytes(put_request(value_bytes))
-        yield Etcd(directory, _find_leader(list(clients.values())), body)
-    finally:
-        for process in processes:
-            process.terminate()
-        for process in processes:
-            process.wait(timeout=30)
+        yield Etcd(directory, _find_leader([f"127.0.0.1:{member.port}" for member in members]), body)
 
 
-def _split(addresses: dict[str, str]) -> dict[str, tuple[str, str]]:
-    return {name: (address.rpartition(":")[0], address.rpartition(":")[2]) for name, address in addresses.items()}
+class _Member(Server):
+    def __init__(self, folder: Path, name: str, peers: dict[str, str]) -> None:
+        self.name, self._peers = name, peers
+        super().__init__(folder)
+
+    def command(self) -> list[str]:
+        peer, client = f"http://{self._peers[self.name]}", f"http://127.0.0.1:{self.port}"
+        initial = ",".join(f"{name}=http://{address}" for name, address in self._peers.items())
+        return [
+            "etcd", "--name", self.name, "--data-dir", str(self.folder / self.name),
+            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+            "--listen-client-urls", client, "--advertise-client-urls", client,
+            "--initial-cluster", initial, "--initial-cluster-state", "new", "--log-level", "error",
+        ]  # fmt: skip
 
 
 def _find_leader(clients: list[str]) -> str:

@@ -28,11 +28,13 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks import postgres
 from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.cluster.servers import PostgresServer
+from fencepost.raft.core.errors import ConfigurationError
 
 VALUE_BYTES = 200
 SQLITE = """
@@ -110,7 +112,7 @@ async def run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
             for round_number in range(1, arguments.rounds + 1):
                 for count in submitters:
                     for way in ways:
-                        processes = [*nodes, server.pid] if server and way.resource in DEDUPES else nodes
+                        processes = [*nodes, server.process.pid] if server and way.resource in DEDUPES else nodes
                         sample = await asyncio.to_thread(
                             measure, way, count, arguments.seconds, endpoints, folder, processes
                         )
@@ -121,13 +123,18 @@ async def run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
 
 
 @contextmanager
-def _postgres(folder: Path) -> Iterator[postgres.Server | None]:
-    """A server; None where there is none, and why is said."""
-    if lacking := postgres.missing():
-        print("PostgreSQL is not measured. To have it:  " + "  &&  ".join(lacking), file=sys.stderr)
+def _postgres(folder: Path) -> Iterator[PostgresServer | None]:
+    """A server with default settings, so every commit is synced. None if it cannot run here."""
+    folder.chmod(0o711)
+    try:
+        if not find_spec("asyncpg"):
+            raise ConfigurationError("asyncpg is not installed", next_step="pip install '/path/to/fencepost[postgres]'")
+        server = PostgresServer(folder)
+    except ConfigurationError as error:
+        print(f"PostgreSQL is not measured: {error.message}. {error.next_step}", file=sys.stderr)
         yield None
         return
-    with postgres.running(folder / "postgres") as server:
+    with server:
         yield server
 
 

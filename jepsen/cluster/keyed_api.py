@@ -1,10 +1,10 @@
-"""An HTTP API that recognises an Idempotency-Key, and keeps a log of every call: a program of its own.
+"""An HTTP API that deduplicates by Idempotency-Key and logs every call. It needs only the standard library.
 
-    python -m fencepost.jepsen.cluster.keyed_api PORT LOG
+    python keyed_api.py PORT LOG
 
-POST /EFFECT?lane=LANE&place=INDEX applies the body under its key, once; a repeat is given the first answer. It looks at
-no token: it writes down who came with which. A line of the log is written before its call is answered, and what is in
-the log is what the API knows after a restart. ``{"pause_ms": n}`` in the body puts off the decision.
+POST /EFFECT?lane=LANE&place=INDEX applies the body once per key; a repeat gets the first response. Tokens are logged,
+not checked. Each call is logged before it is answered, and the log is the API's state after a restart.
+``{"pause_ms": n}`` in the body delays the decision. GET /ANY/KEY says whether a key was applied.
 """
 
 from __future__ import annotations
@@ -14,90 +14,83 @@ import hashlib
 import json
 import sys
 import time
+from contextlib import closing, suppress
+from http.client import responses
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
-REASONS = {200: "OK", 201: "Created", 404: "Not Found", 405: "Method Not Allowed"}
+Response = tuple[int, Any, dict[str, str]]
+"""Status, JSON body and headers."""
 
 
 class KeyedApi:
-    """What it has done, by key, and its log."""
+    def __init__(self, log: Path) -> None:
+        self.log = log
+        self.load()
 
-    def __init__(self, log: IO[str], rows: list[dict[str, Any]]) -> None:
-        self._log = log
+    def load(self) -> None:
+        rows = read_calls(self.log)
         self._calls = len(rows)
-        self._first: dict[str, dict[str, Any]] = {}
-        for row in rows:
-            self._first.setdefault(row["key"], row)
+        self.first = {row["key"]: row for row in reversed(rows)}
+        with self.log.open("a") as log:  # Drop a line that a crash cut short.
+            log.truncate(sum(len(json.dumps(row)) + 1 for row in rows))
 
-    async def post(self, target: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
-        pause_ms = json.loads(body).get("pause_ms", 0)
-        if pause_ms:
-            await asyncio.sleep(pause_ms / 1000)
-        # From here on nothing is awaited: looking for the key, the effect and the line of the log are one step.
-        key = json.loads(headers["idempotency-key"])
-        parts = urlsplit(target)
-        names = parse_qs(parts.query, keep_blank_values=True)
-        first = self._first.get(key)
+    def record(self, key: str, body: bytes, **details: Any) -> dict[str, Any]:
+        """Log a call and return the first call with its key. Nothing is awaited, so this is atomic."""
         self._calls += 1
-        row = {
-            "call": self._calls,
-            "time_ns": time.time_ns(),
-            "key": key,
-            "effect": unquote(parts.path[1:]),
-            "lane": names["lane"][0],
-            "place": int(names["place"][0]),
-            "payload": body.decode(),
-            "token": headers["x-fencepost-token"],
-            "holder": headers["x-fencepost-holder"],
-            "replayed": first is not None,
-            "result": {"place": self._calls} if first is None else first["result"],
-        }
-        self._first.setdefault(key, row)
-        self._log.write(json.dumps(row) + "\n")
-        self._log.flush()
-        return 201, json.dumps(row["result"]).encode()
+        row = {"call": self._calls, "time_ns": time.time_ns(), "key": key, "payload": body.decode()}
+        row |= {"replayed": key in self.first, "result": {"place": self._calls}, **details}
+        first = self.first.setdefault(key, row)
+        with self.log.open("a") as log:
+            log.write(json.dumps({**row, "result": first["result"]}) + "\n")
+        return first
 
-    def get(self, target: str) -> tuple[int, bytes]:
-        """Whether an operation was applied."""
-        first = self._first.get(unquote(urlsplit(target).path.rpartition("/")[2]))
-        return (404, b"{}") if first is None else (200, json.dumps(first["result"]).encode())
+    async def respond(self, method: str, target: str, headers: dict[str, str], body: bytes) -> Response:
+        parts = urlsplit(target)
+        if method == "GET":
+            first = self.first.get(unquote(parts.path.rpartition("/")[2]))
+            return (404, {}, {}) if first is None else (200, first["result"], {})
+        if method != "POST":
+            return 405, {}, {}
+        if pause_ms := json.loads(body).get("pause_ms"):
+            await asyncio.sleep(pause_ms / 1000)
+        query = parse_qs(parts.query, keep_blank_values=True)
+        first = self.record(
+            json.loads(headers["Idempotency-Key"]),
+            body,
+            effect=unquote(parts.path[1:]),
+            lane=query["lane"][0],
+            place=int(query["place"][0]),
+            token=headers["X-Fencepost-Token"],
+            holder=headers["X-Fencepost-Holder"],
+        )
+        return 201, first["result"], {}
 
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection: a request after the other."""
-        try:
-            while head := await _head(reader):
-                (method, target), headers = head
-                body = await reader.readexactly(int(headers.get("content-length", "0")))
-                if method == "POST":
-                    status, answer = await self.post(target, headers, body)
-                else:
-                    status, answer = self.get(target) if method == "GET" else (405, b"{}")
-                writer.write(
-                    f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: application/json\r\n"
-                    f"Content-Length: {len(answer)}\r\n\r\n".encode()
-                    + answer
-                )
-                await writer.drain()
-        except (OSError, asyncio.IncompleteReadError):
-            pass  # Whoever asked is gone. What was decided stands.
-        finally:
-            writer.close()
+    async def send(self, writer: asyncio.StreamWriter, status: int, value: Any, headers: dict[str, str]) -> None:
+        body = json.dumps(value)
+        fields = {"Content-Type": "application/json", "Content-Length": len(body), **headers}
+        head = "".join(f"{name}: {field}\r\n" for name, field in fields.items())
+        writer.write(f"HTTP/1.1 {status} {responses.get(status, '')}\r\n{head}\r\n{body}".encode("latin-1"))
+        await writer.drain()
 
+    async def _connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
+            while True:
+                request, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
+                method, target, _ = request.split(" ")
+                fields = (line.split(":", 1) for line in lines if line)
+                headers = {name.title(): value.strip() for name, value in fields}
+                body = await reader.readexactly(int(headers.get("Content-Length", "0")))
+                await self.send(writer, *await self.respond(method, target, headers, body))
 
-async def _head(reader: asyncio.StreamReader) -> tuple[tuple[str, str], dict[str, str]] | None:
-    try:
-        lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
-    except asyncio.IncompleteReadError:
-        return None
-    method, target, _ = lines[0].split(" ")
-    fields = (line.partition(":") for line in lines[1:] if line)
-    return (method, target), {name.strip().lower(): value.strip() for name, _, value in fields}
+    async def serve(self, port: int) -> None:
+        server = await asyncio.start_server(self._connection, "127.0.0.1", port)
+        await server.serve_forever()
 
 
 def read_calls(path: Path) -> list[dict[str, Any]]:
-    """The log of an API: every call that it has answered. A line that a kill cut off was not."""
+    """The calls in a log. A line cut short by a crash was never answered and is left out."""
     if not path.exists():
         return []
     text = path.read_text(encoding="utf-8")
@@ -105,21 +98,9 @@ def read_calls(path: Path) -> list[dict[str, Any]]:
 
 
 def payload_digest(payload: bytes) -> bytes:
-    """As the simulation notes what has arrived at a resource: 8 bytes."""
+    """The digest by which the simulation identifies a payload."""
     return hashlib.blake2b(payload, digest_size=8).digest()
 
 
-async def main(port: int, path: Path) -> None:
-    rows = read_calls(path)
-    whole = "".join(json.dumps(row) + "\n" for row in rows)
-    with path.open("a", encoding="utf-8") as log:
-        log.truncate(len(whole.encode()))  # Off with the line that a kill has cut.
-        server = await asyncio.start_server(KeyedApi(log, rows).serve, "127.0.0.1", port)
-        await server.serve_forever()
-
-
 if __name__ == "__main__":
-    from .local import end_with_parent
-
-    end_with_parent(int(sys.argv[3]))
-    asyncio.run(main(int(sys.argv[1]), Path(sys.argv[2])))
+    asyncio.run(KeyedApi(Path(sys.argv[2])).serve(int(sys.argv[1])))

@@ -1,164 +1,167 @@
-"""The servers behind the resources: a PostgreSQL server and the keyed API, each a process of this run alone."""
+"""Starts the servers behind resources, for fault tests, the test suite and benchmarks."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import pwd
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+import time
 from pathlib import Path
+from typing import Self
 
 from ...raft.core.errors import ConfigurationError
-from .local import until
 
-STARTS_WITHIN_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as held:
-        port: int = held.getsockname()[1]
-        return port
+        return int(held.getsockname()[1])
+
+
+def reachable(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def find_program(*names: str, package: str) -> str:
+    """The first of ``names`` that is installed. Raises ConfigurationError, naming the Debian package."""
+    # Debian keeps PostgreSQL off the path, and /usr/sbin off the path of ordinary users.
+    versions = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: -float(path.parent.name))
+    path = os.pathsep.join([*map(str, versions), *os.get_exec_path(), "/usr/sbin"])
+    for name in names:
+        if found := shutil.which(name, path=path):
+            return found
+    raise ConfigurationError(
+        f"{names[0]} is not installed", next_step=f"apt-get install --no-install-recommends {package}"
+    )
 
 
 class Server:
-    """A process that listens on a port of this machine. An async context manager: it is gone afterwards."""
+    """A process on a free loopback port that runs during a ``with`` or ``async with`` block.
 
-    name = ""
+    A subclass defines ``command``. On Linux the process also ends with the thread that started it.
+    """
+
+    name = "server"
+    user: str | None = None
+    crash_signal = signal.SIGKILL
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.port = free_port()
         self.process: subprocess.Popen[bytes] | None = None
+        self.options: dict[str, str] = {}
+        """The settings given to the latest start, for ``command`` to pass on."""
+        self._output = folder / f"{self.name}.log"
 
-    def command(self) -> Sequence[str]:
+    def command(self) -> list[str]:
         raise NotImplementedError
 
-    async def __aenter__(self) -> Server:
+    def ready(self) -> bool:
+        return reachable(self.port)
+
+    def __enter__(self) -> Self:
+        self.start_blocking()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
+
+    async def __aenter__(self) -> Self:
         await self.start()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self.end()
 
-    async def start(self) -> None:
-        with (self.folder / f"{self.name}.log").open("ab") as log:
-            self.process = subprocess.Popen(  # noqa: ASYNC220 - starts, and is not waited for
-                self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0, env=_environment()
+    def start_blocking(self, **options: str) -> None:
+        self._wait_until_ready(self._spawn(options))
+
+    async def start(self, **options: str) -> None:
+        await asyncio.to_thread(self._wait_until_ready, self._spawn(options))
+
+    def end(self, number: signal.Signals | None = None) -> None:
+        """Send a signal, by default one that crashes the server, and wait for it to exit."""
+        process, self.process = self.process, None
+        if process is not None:
+            process.send_signal(number or self.crash_signal)
+            try:
+                process.wait(TIMEOUT_S)
+            finally:
+                process.kill()
+
+    def _spawn(self, options: dict[str, str]) -> subprocess.Popen[bytes]:
+        self.options = options
+        with self._output.open("ab") as log:
+            self.process = subprocess.Popen(
+                self._as_user(self.command()), stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
             )
-        await until(self._answers, within_s=STARTS_WITHIN_S, what=f"a start of {self.name}")
+        return self.process
 
-    async def _answers(self) -> bool:
-        assert self.process is not None
-        if self.process.poll() is not None:
-            raise ConfigurationError(f"{self.name} ended at its start; {self.folder / self.name}.log says why")
-        try:
-            _, writer = await asyncio.open_connection("127.0.0.1", self.port)
-        except OSError:
-            return False
-        writer.close()
-        return True
+    def _wait_until_ready(self, process: subprocess.Popen[bytes]) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
+        while not self.ready():
+            if process.poll() is not None or time.monotonic() > deadline:
+                self.end()
+                output = self._output.read_text(errors="replace")[-2000:]
+                raise ConfigurationError(f"{self.name} did not start: {output}")
+            time.sleep(0.01)
 
-    def end(self) -> None:
-        """As a crash of it: whatever it was doing."""
-        if self.process is not None:
-            self._signal_end(self.process)
-            self.process.wait()
-            self.process = None
-
-    def _signal_end(self, process: subprocess.Popen[bytes]) -> None:
-        process.kill()
+    def _as_user(self, command: list[str]) -> list[str]:
+        if shutil.which("setpriv") is None:
+            return command
+        user = [] if self.user is None else [f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups"]
+        return ["setpriv", *user, "--pdeathsig", self.crash_signal.name, "--", *command]
 
 
 class ApiServer(Server):
     """The keyed API (``keyed_api``)."""
 
     name = "api"
+    program = Path(__file__).with_name("keyed_api.py")
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
 
     @property
     def log_path(self) -> Path:
         return self.folder / "calls.jsonl"
 
-    def command(self) -> Sequence[str]:
-        module = "fencepost.jepsen.cluster.keyed_api"
-        return [sys.executable, "-P", "-m", module, str(self.port), str(self.log_path), str(os.getpid())]
+    def command(self) -> list[str]:
+        return [sys.executable, "-P", str(self.program), str(self.port), str(self.log_path)]
 
 
 class PostgresServer(Server):
-    """Superuser ``owner``, database ``postgres``, trust from this machine. Its data syncs as it should."""
+    """Superuser ``owner``, database ``postgres``, no password. ``user`` must be able to enter the folder."""
 
     name = "postgres"
+    user = "postgres" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
+    crash_signal = signal.SIGQUIT  # Unlike SIGKILL, it also ends the postmaster's children.
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        self._programs = _programs()
-        # PostgreSQL refuses to be run by root.
-        self._user = "postgres" if os.geteuid() == 0 else None
-        self._data = folder / "postgres" / "data"
-        self._data.parent.mkdir(parents=True)
-        if self._user is not None:
-            os.chown(self._data.parent, pwd.getpwnam(self._user).pw_uid, -1)
-        made = subprocess.run(
-            self._as_user(
-                [
-                    *(str(self._programs / "initdb"), "-D", str(self._data), "-U", "owner", "--auth=trust"),
-                    *("--encoding=UTF8", "--locale=C", "--no-sync", "--no-instructions"),
-                ]
-            ),
-            capture_output=True,
-            cwd="/",
-        )
+        self.url = f"postgresql://owner@127.0.0.1:{self.port}/postgres"
+        self.data = folder.absolute() / "postgres"
+        self.data.mkdir(parents=True)
+        initdb = [find_program("initdb", package="postgresql"), "-D", str(self.data), "-U", "owner"]
+        initdb += ["--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync"]
+        if self.user is not None:
+            shutil.chown(self.data, self.user)
+        made = subprocess.run(self._as_user(initdb), capture_output=True, cwd="/")
         if made.returncode:
             raise ConfigurationError(f"initdb failed: {made.stderr.decode(errors='replace').strip()}")
 
-    @property
-    def url(self) -> str:
-        return f"postgresql://owner@127.0.0.1:{self.port}/postgres"
+    def command(self) -> list[str]:
+        settings = {"port": self.port, "listen_addresses": "127.0.0.1", "unix_socket_directories": "", **self.options}
+        flags = [f"--{name}={value}" for name, value in settings.items()]
+        return [find_program("postgres", package="postgresql"), "-D", str(self.data), *flags]
 
-    def command(self) -> Sequence[str]:
-        settings = {"port": str(self.port), "listen_addresses": "127.0.0.1", "unix_socket_directories": ""}
-        words = [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
-        return self._as_user([str(self._programs / "postgres"), "-D", str(self._data), *words])
-
-    async def _answers(self) -> bool:
-        if not await super()._answers():
-            return False
-        import asyncpg
-
-        try:
-            connection = await asyncpg.connect(self.url, timeout=10)
-        except (OSError, asyncpg.PostgresError):
-            return False
-        await connection.close()
-        return True
-
-    def _as_user(self, command: list[str]) -> list[str]:
-        """With the user that it accepts; and it ends with this process, whatever ends that."""
-        user = [] if self._user is None else [f"--reuid={self._user}", f"--regid={self._user}", "--clear-groups"]
-        return ["setpriv", *user, "--pdeathsig", "QUIT", "--", *command]
-
-    def _signal_end(self, process: subprocess.Popen[bytes]) -> None:
-        process.send_signal(signal.SIGQUIT)  # To the postmaster alone: it takes its children along, and no data.
-
-
-def _programs() -> Path:
-    """The folder with the newest initdb and postgres. Debian does not put them on the path."""
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
-    on_path = shutil.which("initdb")
-    program = found[-1] if found else None if on_path is None else Path(on_path).resolve()
-    if program is None or not program.with_name("postgres").exists():
-        raise ConfigurationError(
-            "no PostgreSQL server was found", next_step="apt-get install --no-install-recommends postgresql"
-        )
-    return program.parent
-
-
-def _environment() -> dict[str, str]:
-    """The source that this process runs, whatever folder it was started in."""
-    front_door = sys.modules[__name__.partition(".")[0]].__file__
-    assert front_door is not None
-    return {**os.environ, "PYTHONPATH": str(Path(front_door).absolute().parents[1])}
+    def ready(self) -> bool:
+        probe = [find_program("pg_isready", package="postgresql"), "-q", "-d", self.url]
+        return super().ready() and subprocess.run(probe).returncode == 0

@@ -17,7 +17,7 @@ from fencepost.raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.file.calls import Calls
 
-from ..servers.program import folder_of
+from ..servers.program import shared_folder
 from .file_subjects import FileSubject
 from .subjects import attempt, token
 
@@ -37,7 +37,7 @@ CALLS = [name for name in vars(Calls) if not name.startswith("_")]
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
     """In memory where there is such a folder: these tests sync at every step."""
-    with folder_of(None) as path:
+    with shared_folder() as path:
         yield path
 
 

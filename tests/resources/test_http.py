@@ -232,7 +232,7 @@ async def test_a_server_that_is_killed_under_a_request(http_api: HttpApi, open_h
     http_api.process.wait()
     with pytest.raises(ResourceUnavailable):
         await run(resource, {"do": do, "cents": 1}, "b")
-    http_api.start()
+    await http_api.start()
     if do == "die-before":
         assert http_api.rows("effects") == []
         return

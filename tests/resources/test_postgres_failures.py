@@ -21,7 +21,8 @@ from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresBounds, PostgresEffect, PostgresResource
 
 from ..servers.cutting import way_to
-from ..servers.postgres import PostgresServer, make_postgres_server, postgres, postgres_server
+from ..servers.postgres import PostgresServer, postgres, postgres_server
+from ..servers.program import running
 from ..waiting import eventually, eventually_async
 from .child_postgres import SCHEMA, SQL, attempt_at
 from .server_subjects import MS, PostgresSubject
@@ -38,8 +39,7 @@ CHILD = Path(__file__).with_name("child_postgres.py")
 @pytest.fixture(scope="module")
 def own_server() -> Iterator[PostgresServer]:
     """One that tests may stop and start with other settings."""
-    with make_postgres_server() as server:
-        server.start()
+    with running(PostgresServer) as server:
         yield server
 
 
@@ -47,8 +47,7 @@ def own_server() -> Iterator[PostgresServer]:
 def restartable(own_server: PostgresServer) -> Iterator[PostgresServer]:
     own_server.query("DROP SCHEMA IF EXISTS fencepost CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;")
     yield own_server
-    own_server.stop()
-    own_server.start()
+    own_server.restart()
 
 
 class Frozen:
@@ -231,8 +230,8 @@ async def test_restarts_under_load_heal(restartable: PostgresServer, number: sig
     running = asyncio.create_task(load())
     for count in (30, 90):
         await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
-        await asyncio.to_thread(restartable.stop, number)
-        await asyncio.to_thread(restartable.start)
+        await asyncio.to_thread(restartable.end, number)
+        await restartable.start()
     await running
     await resource.close()
     assert troubles, "the server was away, and nobody noticed"
@@ -260,14 +259,12 @@ async def test_a_database_put_back_to_an_earlier_state_is_claimed_before_use(pos
 
 
 async def test_it_promises_no_more_than_the_server_keeps(restartable: PostgresServer) -> None:
-    restartable.stop()
-    restartable.start(fsync="off")
+    restartable.restart(fsync="off")
     resource = PostgresSubject(restartable).node()
     await resource.open()
     assert resource.guarantee is Guarantee.KEYED
     assert resource.guarantee_reason == "the server runs with fsync off: a crash of its machine may undo what it said"
-    restartable.stop()
-    restartable.start()
+    restartable.restart()
     # It is asked again at every new connection.
     with pytest.raises(ResourceUnavailable):
         await resource.fence()

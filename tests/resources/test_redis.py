@@ -17,8 +17,8 @@ from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.redis.adapter import RedisEffect, RedisResource
 
 from ..servers.cutting import way_to
-from ..servers.program import folder_of
-from ..servers.redis import RedisServer, redis, redis_program, redis_server
+from ..servers.program import running
+from ..servers.redis import RedisServer, redis, redis_server
 from ..waiting import eventually_async
 from .closing import closing
 from .server_subjects import RedisSubject
@@ -35,11 +35,8 @@ FAILED = AttemptStatus.FAILED
 @pytest.fixture
 def own_server() -> Iterator[RedisServer]:
     """One that a test may stop, and start with other settings."""
-    with folder_of(None) as folder:
-        server = RedisServer(redis_program(), folder)
-        server.start()
+    with running(RedisServer) as server:
         yield server
-        server.stop()
 
 
 async def run(server: RedisServer, effects: dict[str, Any], *attempts: Any, **options: Any) -> list[AttemptOutcome]:
@@ -477,8 +474,8 @@ async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: Redi
     running = asyncio.create_task(load())
     for count in (50, 150):
         await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
-        await asyncio.to_thread(own_server.stop)
-        await asyncio.to_thread(own_server.start)
+        await asyncio.to_thread(own_server.end)
+        await own_server.start()
     await running
     await resource.close()
     assert troubles, "the server was away, and nobody noticed"

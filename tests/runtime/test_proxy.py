@@ -16,6 +16,7 @@ import httpx
 import pytest
 import pytest_asyncio
 
+from fencepost.jepsen.cluster.servers import free_port, reachable
 from fencepost.raft.core.errors import (
     ConfigurationError,
     ModeRefused,
@@ -35,7 +36,6 @@ from ..cli.running import start
 from ..core.planting import planted
 from ..resources.subjects import attempt
 from ..servers.http_api import HttpApi, http_api, http_api_server
-from ..servers.program import end, free_port, reachable
 from ..waiting import eventually, eventually_async
 
 __all__ = ["http_api", "http_api_server"]
@@ -72,7 +72,8 @@ class Proxy:
 
     def kill(self) -> None:
         if self.process is not None:
-            end(self.process, signal.SIGKILL)
+            self.process.kill()
+            self.process.wait()
             for stream in (self.process.stdin, self.process.stdout, self.process.stderr):
                 if stream is not None:
                     stream.close()
@@ -276,11 +277,11 @@ async def test_killed_between_mark_and_answer_it_says_that_it_does_not_know(prox
 async def test_an_api_that_dies_after_the_effect_leaves_a_doubt_and_one_that_is_away_none(proxy: Proxy) -> None:
     proxy.start()
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
-    proxy.api.stop()
+    proxy.api.end()
     away = await proxy.post("b")
     assert code(away) == (503, "RESOURCE_UNAVAILABLE")
     assert away.headers["retry-after"] == "1"
-    proxy.api.start()
+    proxy.api.start_blocking()
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
     assert (await proxy.post("b")).status_code == 201
     assert proxy.api.rows("effects") == ["a", "b"]
@@ -290,13 +291,13 @@ async def test_an_api_that_dies_after_the_effect_leaves_a_doubt_and_one_that_is_
 async def test_a_doubt_stays_one_although_sending_it_again_was_not_possible(proxy: Proxy) -> None:
     proxy.start(upstream_keyed="true")
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
-    proxy.api.stop()
+    proxy.api.end()
     assert code(await proxy.post("a", do="die-after")) == (503, "RESOURCE_UNAVAILABLE")
     assert (await proxy.status())["operations"] == {"marked": 0, "answered": 0, "doubt": 1}
     proxy.kill()
     # Past the horizon the key may be forgotten: it is not sent again.
     proxy.start(upstream_keyed="true", horizon='"1us"')
-    proxy.api.start()
+    proxy.api.start_blocking()
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
     assert (proxy.sent(), proxy.api.rows("effects")) == (1, ["a"])
 
@@ -428,14 +429,14 @@ async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_i
         assert proxy.api.rows("effects") == ["a"]
         # An answer that never came: with a query the API decides, without one nobody does.
         settled: AttemptOutcome = await one(new, 2, "c", do="die-after")
-        proxy.api.stop()
-        proxy.api.start()
+        proxy.api.end()
+        proxy.api.start_blocking()
         if not keyed:
             assert settled.status is AttemptStatus.DOUBT
             assert (await one(new, 2, "c", do="die-after")).status is AttemptStatus.SUCCEEDED
             blind = await one(new, 2, "d", "blind", do="die-after")
-            proxy.api.stop()
-            proxy.api.start()
+            proxy.api.end()
+            proxy.api.start_blocking()
             assert blind.status is AttemptStatus.DOUBT
             assert (await one(new, 2, "d", "blind", do="die-after")).status is AttemptStatus.DOUBT
         else:
@@ -443,11 +444,11 @@ async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_i
             assert (await one(new, 2, "c", do="die-after")).status is AttemptStatus.SUCCEEDED
         assert proxy.api.rows("effects") == ["a", "c"] + ([] if keyed else ["d"])
         # That nobody listens behind the proxy is no fault of a command.
-        proxy.api.stop()
+        proxy.api.end()
         with pytest.raises(ResourceUnavailable, match="RESOURCE_UNAVAILABLE") as away:
             await one(new, 2, "e")
         assert away.value.outcome is Outcome.RETRY
-        proxy.api.start()
+        proxy.api.start_blocking()
         assert (await one(new, 2, "e")).status is AttemptStatus.SUCCEEDED
         proxy.kill()
         with pytest.raises(ResourceUnavailable):

@@ -3,55 +3,23 @@
 from __future__ import annotations
 
 import json
-import signal
-import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ..waiting import eventually
-from .program import end, folder_of, free_port, reachable
+from fencepost.jepsen.cluster.servers import ApiServer
 
-PROGRAM = Path(__file__).with_name("http_api_program.py")
+from .program import running
 
 
-class HttpApi:
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.port = free_port()
-        self.process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def url(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
-
-    def start(self) -> None:
-        with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, str(PROGRAM), str(self.port), str(self.folder)],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
-        eventually(lambda: reachable(self.port), within_s=30, what="the HTTP API answers")
-
-    def stop(self) -> None:
-        if self.process is not None:
-            end(self.process, signal.SIGKILL)
-            self.process = None
+class HttpApi(ApiServer):
+    program = Path(__file__).with_name("http_api_program.py")
 
     def forget(self) -> None:
-        connection = HTTPConnection("127.0.0.1", self.port, timeout=30)
-        try:
-            connection.request("POST", "/forget", b"")
-            connection.getresponse().read()
-        finally:
-            connection.close()
+        """Forget all idempotency keys."""
+        self.log_path.unlink(missing_ok=True)
 
     def rows(self, name: str) -> list[Any]:
         """``effects``: operation ids in the order in which they were applied. ``requests``: path and headers."""
@@ -63,18 +31,9 @@ class HttpApi:
         (self.folder / "says").write_text(json.dumps([status, body]))
 
 
-@contextmanager
-def make_http_api() -> Iterator[HttpApi]:
-    with folder_of(None) as folder:
-        api = HttpApi(folder)
-        api.start()
-        yield api
-        api.stop()
-
-
 @pytest.fixture(scope="module")
 def http_api_server() -> Iterator[HttpApi]:
-    with make_http_api() as api:
+    with running(HttpApi) as api:
         yield api
 
 
@@ -85,5 +44,5 @@ def http_api(http_api_server: HttpApi) -> HttpApi:
     for path in api.folder.iterdir():
         path.unlink()
     if api.process is None or api.process.poll() is not None:
-        api.start()
+        api.start_blocking()
     return api

@@ -1,72 +1,43 @@
-"""What every server of the tests needs: its program found, a free port, a folder, a user that it accepts."""
-
-from __future__ import annotations
+"""Runs a ``Server`` for a test, or skips the test if its program is not installed."""
 
 import os
-import pwd
-import shutil
-import signal
-import socket
-import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NoReturn
 
 import pytest
 
+from fencepost.jepsen.cluster.servers import find_program
+from fencepost.raft.core.errors import ConfigurationError
 
-def missing(program: str, package: str) -> NoReturn:
-    """A failure on a machine of the project's own, a skip on a reader's; both say how to get it."""
+
+def missing(program, package):
+    """Skip the test, or fail it in CI, where every server must be installed."""
     sentence = f"{program} is not installed; on Debian:  apt-get install --no-install-recommends {package}"
     if os.environ.get("CI") == "true":
         pytest.fail(sentence, pytrace=False)
     pytest.skip(sentence)
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as held:
-        port: int = held.getsockname()[1]
-        return port
-
-
-def reachable(port: int) -> bool:
+def require(*names, package):
+    """The path of the first of these programs that is installed."""
     try:
-        socket.create_connection(("127.0.0.1", port), 1).close()
-    except OSError:
-        return False
-    return True
+        return find_program(*names, package=package)
+    except ConfigurationError:
+        missing(names[0], package)
 
 
 @contextmanager
-def folder_of(user: str | None) -> Iterator[Path]:
-    """A folder that belongs to ``user``, outside of pytest's, which nobody else may enter."""
-    # In memory where there is such a folder: the servers sync at every commit, as they are to, and it costs nothing.
+def shared_folder():
+    """A folder that other users can enter, unlike pytest's. In memory if possible, so that syncs are free."""
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-    path = Path(tempfile.mkdtemp(prefix="fencepost-server-", dir=memory))
-    try:
-        if user is not None:
-            entry = pwd.getpwnam(user)
-            os.chown(path, entry.pw_uid, entry.pw_gid)
-        yield path
-    finally:
-        shutil.rmtree(path, ignore_errors=True)
+    with tempfile.TemporaryDirectory(prefix="fencepost-server-", dir=memory, ignore_cleanup_errors=True) as path:
+        Path(path).chmod(0o711)
+        yield Path(path)
 
 
-def as_user(user: str | None, command: Sequence[str]) -> list[str]:
-    """The command as another user: some servers refuse to be run by root."""
-    if user is None:
-        return list(command)
-    return ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "--", *command]
-
-
-def end(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
-    """End this one process, whatever state it is in."""
-    if process.poll() is None:
-        process.send_signal(number)
-        try:
-            process.wait(timeout=20)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+@contextmanager
+def running(server_class, *arguments):
+    """A started server in a folder of its own."""
+    with shared_folder() as folder, server_class(folder, *arguments) as server:
+        yield server
