@@ -12,31 +12,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ..raft.core.options import SECOND
 from ..raft.node.command_log import Lines
 from ..raft.outbox.codec import canonical_json
+from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
-from .config_resources import PostgresEffectConfiguration as PostgresEffectConfiguration
-from .config_resources import PostgresResourceConfiguration as PostgresResourceConfiguration
-from .config_resources import PythonEffectConfiguration as PythonEffectConfiguration
-from .config_resources import PythonResourceConfiguration as PythonResourceConfiguration
-from .config_resources import RedisEffectConfiguration as RedisEffectConfiguration
-from .config_resources import RedisResourceConfiguration as RedisResourceConfiguration
-from .config_resources import ResourceConfiguration as _ResourceConfiguration
-from .config_resources import ResourceSettings as ResourceSettings
-from .config_resources import SqliteEffectConfiguration as SqliteEffectConfiguration
-from .config_resources import SqliteResourceConfiguration as SqliteResourceConfiguration
-from .config_stores import FileEffectConfiguration as FileEffectConfiguration
-from .config_stores import FileResourceConfiguration as FileResourceConfiguration
-from .config_stores import HttpEffectConfiguration as HttpEffectConfiguration
-from .config_stores import HttpResourceConfiguration as HttpResourceConfiguration
-from .config_stores import S3EffectConfiguration as S3EffectConfiguration
-from .config_stores import S3ResourceConfiguration as S3ResourceConfiguration
-from .config_stores import StoreConfiguration as StoreConfiguration
-
-_MS = 1_000_000
-_S = 1_000_000_000
-
-ResourceConfiguration = _ResourceConfiguration | StoreConfiguration
+from ..resources.file.settings import Settings as FileResourceConfiguration  # noqa: F401
+from ..resources.sqlite.settings import Settings as SqliteResourceConfiguration  # noqa: F401
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,12 +60,12 @@ class NodeSection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfiguration:
-    heartbeat_ns: int = setting("heartbeat", DURATION, "interval between the leader's heartbeats", default=100 * _MS)
+    heartbeat_ns: int = setting("heartbeat", DURATION, "interval between the leader's heartbeats", default=SECOND // 10)
     election_timeout_ns: int = setting(
         "election_timeout",
         DURATION,
         "how long without a leader before an election; drawn from 1 to 2 times this",
-        default=1 * _S,
+        default=SECOND,
     )
 
 
@@ -162,14 +144,14 @@ class LimitsConfiguration:
     )
 
 
-RETENTION_NS = 30 * 86_400 * 1_000_000_000
+RETENTION_NS = 30 * 86_400 * SECOND
 RETENTION_COUNT = 1_000_000
 """Why there is a bound: docs/decisions/retention.md."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutboxConfiguration:
-    """What the cluster remembers. It is in the log: the leader's file counts, and a change of it is an entry."""
+    """Retention is replicated through the log, so the leader's settings apply."""
 
     retention_ns: int = setting(
         "retention",
@@ -197,13 +179,13 @@ class NodeConfiguration:
     snapshots: SnapshotsConfiguration = field(default_factory=SnapshotsConfiguration)
     limits: LimitsConfiguration = field(default_factory=LimitsConfiguration)
     outbox: OutboxConfiguration = field(default_factory=OutboxConfiguration)
-    resources: Mapping[str, ResourceConfiguration] = field(default_factory=dict)
+    resources: Mapping[str, ResourceSettings] = field(default_factory=dict)
     source: Path = Path()
     """The file it was read from."""
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The voters a new data directory begins with: none where the cluster is there already (S56)."""
+        """The voters of a new data directory: none if the node joins an existing cluster."""
         if self.cluster.join:
             return ()
         return tuple(sorted((self.node.id, *self.peers)))
@@ -221,57 +203,12 @@ SECTIONS: dict[str, type] = {
 """The plain sections: the ones that flags and the environment can override key by key."""
 
 
-# -- what nodes compare -----------------------------------------------------------------------------
-
-
 def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any] | None = None) -> str:
     """A digest of what commands mean here: resources, effects, guarantees, retry policies.
 
     Nodes of one cluster should agree on it. Paths and local tuning (batch sizes, concurrency,
     handler timeouts) may differ per machine and are left out. ``more`` are an embedder's, by resource.
     """
-    described = {name: _describe(resource) for name, resource in configuration.resources.items()}
+    described = {name: resource.definition() for name, resource in configuration.resources.items()}
     described.update(more or {})
     return hashlib.blake2b(canonical_json(described), digest_size=8).hexdigest()
-
-
-def _describe(resource: ResourceConfiguration) -> dict[str, Any]:
-    effects: dict[str, Any]
-    more: dict[str, Any] = {}
-    if isinstance(resource, SqliteResourceConfiguration):
-        effects = {name: {"sql": effect.sql, "think_ns": effect.think_ns} for name, effect in resource.effects.items()}
-    elif isinstance(resource, PostgresResourceConfiguration):
-        effects = {name: {"sql": effect.sql} for name, effect in resource.effects.items()}
-        more = {"dedupe": resource.dedupe.value}
-    elif isinstance(resource, RedisResourceConfiguration):
-        effects = {name: {"commands": effect.commands} for name, effect in resource.effects.items()}
-        more = {"forget_after_ns": resource.forget_after_ns, "assume_durable": resource.assume_durable}
-    elif isinstance(resource, HttpResourceConfiguration):
-        effects = {
-            name: {"method": each.method, "path": each.path, "body": each.body, "query": each.query}
-            for name, each in resource.effects.items()
-        }
-        more = {"key": [resource.key_header, resource.key_quotes], "horizon_ns": resource.horizon_ns}
-        more |= {"proxied": True} if resource.proxied else {}
-    elif isinstance(resource, StoreConfiguration):
-        effects = {name: {"steps": effect.steps} for name, effect in resource.effects.items()}
-        more = {"kept": resource.kept}
-    else:
-        effects = {
-            name: {"handler": effect.handler, "query": effect.query} for name, effect in resource.effects.items()
-        }
-        more = {"horizon_ns": resource.horizon_ns}
-    with_schema = SqliteResourceConfiguration | PostgresResourceConfiguration
-    return {
-        "kind": resource.kind,
-        "guarantee": resource.guarantee.value,
-        "required": resource.required,
-        "max_attempts": resource.max_attempts or 10,  # As 0.1.0 describes the default.
-        "backoff_ns": resource.backoff_ns,
-        "backoff_max_ns": resource.backoff_max_ns,
-        "on_dead": resource.on_dead_name,
-        "dispatch_horizon_ns": resource.dispatch_horizon_ns,
-        "schema": resource.schema if isinstance(resource, with_schema) else "",
-        "effects": effects,
-        **more,
-    }

@@ -11,15 +11,10 @@ from typing import Any
 
 import click
 
-from ...raft.core.errors import ConfigurationError, StorageError
+from ...raft.core.errors import StorageError
 from ...resources.common.settings import format_duration
-from ...runtime.config import (
-    FileResourceConfiguration,
-    NodeConfiguration,
-    SqliteResourceConfiguration,
-    definitions_digest,
-)
-from ...runtime.config_file import load
+from ...runtime.config import NodeConfiguration, definitions_digest
+from ...runtime.config_file import invalid, load
 from ...runtime.definitions import check_definitions
 from ...storage.formatting import IDENTITY
 from ...storage.reader import load_identity
@@ -56,7 +51,7 @@ def start(ctx: click.Context, path: Path, overrides: tuple[str, ...]) -> None:
     configuration = load(path, overrides=overrides)
     level = "debug" if current_session().settings.verbose else configuration.node.log_level
     configure_logging(level, colored=render.colored(sys.stderr), server=True)
-    # An effect that hangs in a thread, or a disk that does, must not hold the loop's own clean-up (S45).
+    # A hung effect thread or disk must not keep the process from exiting.
     ends: list[threading.Timer] = []
 
     async def run() -> int:
@@ -104,11 +99,7 @@ def check_config(path: Path, overrides: tuple[str, ...]) -> None:
     problems, warnings = check_definitions(configuration)
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
-        raise ConfigurationError(
-            f"{path} has {len(problems)} problem{'s' if len(problems) != 1 else ''}; nothing was started",
-            tried=problems,
-            next_step=f"correct it, then:  fencepost node check-config {path}",
-        )
+        raise invalid(path, problems)
     for warning in warnings:
         render.warning(warning)
     body = _describe(configuration)
@@ -145,13 +136,12 @@ async def _check_directory(configuration: NodeConfiguration) -> list[str]:
 
 
 def _describe(configuration: NodeConfiguration) -> dict[str, Any]:
-    with_path = SqliteResourceConfiguration | FileResourceConfiguration
     resources = {
         name: {
             "kind": resource.kind,
             "guarantee": resource.guarantee.value,
             "effects": sorted(resource.effects),
-            **({"path": str(resource.path)} if isinstance(resource, with_path) else {}),
+            **{key: str(path) for key, path in resource.paths().items()},
         }
         for name, resource in configuration.resources.items()
     }

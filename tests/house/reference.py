@@ -16,7 +16,8 @@ from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.main import fencepost as root
 from fencepost.resources.common.settings import Setting, format_duration, format_size, settings_of
-from fencepost.runtime import config, config_file
+from fencepost.resources.registry import built_in_kinds, find_kind
+from fencepost.runtime import config
 from fencepost.runtime.proxy.settings import ProxySettings
 
 from . import facts
@@ -123,15 +124,7 @@ def _paragraphs(text: str) -> str:
 
 # -- settings ----------------------------------------------------------------------------------------
 
-_KINDS: dict[str, tuple[type, type]] = {
-    "sqlite": (config.SqliteResourceConfiguration, config.SqliteEffectConfiguration),
-    "postgres": (config.PostgresResourceConfiguration, config.PostgresEffectConfiguration),
-    "redis": (config.RedisResourceConfiguration, config.RedisEffectConfiguration),
-    "s3": (config.S3ResourceConfiguration, config.S3EffectConfiguration),
-    "http": (config.HttpResourceConfiguration, config.HttpEffectConfiguration),
-    "file": (config.FileResourceConfiguration, config.FileEffectConfiguration),
-    "python": (config.PythonResourceConfiguration, config_file._PythonEffect),
-}
+_KINDS = {kind: find_kind(kind) for kind in built_in_kinds()}
 
 
 def _configuration() -> Iterator[str]:
@@ -146,9 +139,9 @@ def _configuration() -> Iterator[str]:
     yield (
         "Every resource needs a `kind`: " + ", ".join(f"[`{kind}`](../resources/{kind}.md)" for kind in _KINDS) + ".\n"
     )
-    yield from _by_kind({kind: resource for kind, (resource, _) in _KINDS.items()})
+    yield from _by_kind(_KINDS)
     yield "## [resources.NAME.effects.EFFECT]\n"
-    yield from _by_kind({kind: effect for kind, (_, effect) in _KINDS.items()})
+    yield from _by_kind({kind: each.effect_type for kind, each in _KINDS.items()})
     yield "## [proxy]\n"
     yield facts.PROXY
     yield from _settings(ProxySettings)

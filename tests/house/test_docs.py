@@ -18,6 +18,8 @@ from typing import Any
 
 import pytest
 
+from fencepost.resources.registry import built_in_kinds
+
 from ..cli.running import run
 from .documents import RUN, SHOWN, Block, Command, blocks, commands, matches
 from .tree import ROOT
@@ -74,7 +76,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors(place), f"{page_id(page)} links to {target}#{anchor}"
 
 
-@pytest.mark.parametrize("kind", ["sqlite", "postgres", "redis", "s3", "http", "file", "python"])
+@pytest.mark.parametrize("kind", built_in_kinds())
 def test_the_sample_configuration_of_a_resource_is_valid(kind: str, tmp_path: Path) -> None:
     sample = next(blocks(ROOT / "docs" / "resources" / f"{kind}.md", ROOT))
     (tmp_path / "sample.toml").write_text(sample.text)

@@ -11,16 +11,10 @@ import pytest
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.ports import Guarantee
 from fencepost.resources.python.adapter import PythonResource
-from fencepost.runtime.compose_resources import make_resources
-from fencepost.runtime.config import (
-    NodeConfiguration,
-    PythonResourceConfiguration,
-    SqliteEffectConfiguration,
-    SqliteResourceConfiguration,
-    definitions_digest,
-)
+from fencepost.resources.registry import built_in_kinds
+from fencepost.runtime.config import NodeConfiguration, definitions_digest
 from fencepost.runtime.config_file import load
-from fencepost.runtime.definitions import check_definitions
+from fencepost.runtime.definitions import check_definitions, make_resources
 
 GOOD = """\
 [cluster]
@@ -97,11 +91,11 @@ def test_resources(tmp_path: Path) -> None:
     (tmp_path / "schema.sql").write_text("CREATE TABLE IF NOT EXISTS entries(account, cents)")
     found = read(tmp_path, GOOD + ledger + 'think = "2s"\n' + MAIL + 'timeout = "5s"\n').resources
     sqlite, python = found["ledger"], found["mail"]
-    assert isinstance(sqlite, SqliteResourceConfiguration)
+    assert sqlite.kind == "sqlite"
     assert (sqlite.path, sqlite.guarantee, sqlite.backoff_ns) == (Path("/x/l.db"), Guarantee.FENCED, 10**9)
     assert sqlite.schema.startswith("CREATE TABLE")
     assert sqlite.effects["credit"].think_ns == 2 * 10**9
-    assert isinstance(python, PythonResourceConfiguration)
+    assert python.kind == "python"
     assert python.guarantee is Guarantee.NAKED
     # A handler without an effects table: the effect is called as the function is.
     assert {name: (each.handler, each.timeout_ns) for name, each in python.effects.items()} == {
@@ -112,7 +106,7 @@ def test_resources(tmp_path: Path) -> None:
 def test_handlers_per_effect(tmp_path: Path) -> None:
     text = MAIL + '[resources.mail.effects.send]\n[resources.mail.effects.bounce]\nhandler = "m:f"\ntimeout = "1s"\n'
     resource = read(tmp_path, GOOD + text).resources["mail"]
-    assert isinstance(resource, PythonResourceConfiguration)
+    assert resource.kind == "python"
     assert {name: (each.handler, each.timeout_ns) for name, each in resource.effects.items()} == {
         "send": ("shop.effects:send_mail", 30 * 10**9),
         "bounce": ("m:f", 10**9),
@@ -169,13 +163,13 @@ BAD = [
     ),
     (
         GOOD + '[raft]\nelection_timeout = "1h"\n',
-        ["n1.toml:12: raft.election_timeout: 1h is more than 5m: so long nobody would lead after a crash"],
+        ["n1.toml:12: raft.election_timeout: 1h is more than 5m: a crash would leave no leader for that long"],
     ),
     (
         GOOD + '[outbox]\nretention = "9m"\n',
         [
-            "n1.toml:12: outbox.retention: 9m is less than 10m: what was forgotten so soon, under an id of a clock "
-            "that is ahead, would have new ids of others refused"
+            "n1.toml:12: outbox.retention: 9m is less than 10m: forgetting an id from a fast clock that soon "
+            "would cause new ids from other clients to be refused"
         ],
     ),
     (GOOD + '[raft]\nheartbeat = "0s"\n', ["n1.toml:12: raft.heartbeat: must be longer than 0"]),
@@ -206,12 +200,12 @@ BAD = [
     ),
     (
         GOOD + "[resources.p]\n",
-        ["n1.toml:11: resources.p.kind: missing: one of sqlite, postgres, redis, s3, http, file, python"],
+        ["n1.toml:11: resources.p.kind: missing: one of " + ", ".join(built_in_kinds())],
     ),
     (
         GOOD + '[resources.p]\nkind = "sqlite"\n',
         [
-            "n1.toml:11: resources.p.effects: no effect; add [resources.p.effects.NAME] with sql = \"…\"",
+            "n1.toml:11: resources.p.effects: no effect; add [resources.p.effects.NAME] with sql = …",
             "n1.toml:11: resources.p.path: missing: the database file; every node must be able to open it",
         ],
     ),
@@ -315,7 +309,7 @@ def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
 def test_the_digest_is_of_definitions_not_of_places(tmp_path: Path) -> None:
     one = read(tmp_path, GOOD + LEDGER + MAIL)
     ledger = one.resources["ledger"]
-    assert isinstance(ledger, SqliteResourceConfiguration)
+    assert ledger.kind == "sqlite"
 
     def with_ledger(**changes: Any) -> str:
         return definitions_digest(replace(one, resources={**one.resources, "ledger": replace(ledger, **changes)}))
@@ -323,6 +317,6 @@ def test_the_digest_is_of_definitions_not_of_places(tmp_path: Path) -> None:
     same = definitions_digest(one)
     assert definitions_digest(replace(one, resources=dict(reversed(list(one.resources.items()))))) == same
     assert with_ledger(path=Path("/elsewhere"), batch_limit=7) == same
-    other = SqliteEffectConfiguration(name="credit", sql="INSERT INTO entries VALUES (:account, 0)")
+    other = ledger.effect_type(sql="INSERT INTO entries VALUES (:account, 0)")
     changes: list[dict[str, Any]] = [{"effects": {"credit": other}}, {"max_attempts": 3}, {"schema": "x"}]
     assert len({same, *(with_ledger(**change) for change in changes)}) == 4

@@ -12,9 +12,8 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.ports import Guarantee
 from fencepost.resources.postgres.adapter import Dedupe, PostgresResource
 from fencepost.resources.redis.adapter import RedisResource
-from fencepost.runtime.compose_resources import make_resources
-from fencepost.runtime.config import PostgresResourceConfiguration, RedisResourceConfiguration, definitions_digest
-from fencepost.runtime.definitions import check_definitions
+from fencepost.runtime.config import definitions_digest
+from fencepost.runtime.definitions import check_definitions, make_resources
 
 from .test_config import GOOD, problems, read
 
@@ -36,7 +35,7 @@ commands = [["HINCRBY", "account:{account}", "cents", "{cents}"]]
 
 def test_the_least_postgres_resource(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD + POSTGRES).resources["ledger"]
-    assert isinstance(found, PostgresResourceConfiguration)
+    assert found.kind == "postgres"
     assert (found.url, found.url_env, found.dedupe, found.guarantee) == (
         "",
         "LEDGER_URL",
@@ -49,7 +48,7 @@ def test_the_least_postgres_resource(tmp_path: Path) -> None:
 def test_the_least_redis_resource(tmp_path: Path) -> None:
     """A file cannot say how a server keeps its data: what is certain without asking is keyed."""
     found = read(tmp_path, GOOD + REDIS).resources["counters"]
-    assert isinstance(found, RedisResourceConfiguration)
+    assert found.kind == "redis"
     assert (found.guarantee, found.forget_after_ns, found.assume_durable) == (Guarantee.KEYED, 0, False)
     assert found.effects["count"].commands == (("HINCRBY", "account:{account}", "cents", "{cents}"),)
 
@@ -68,8 +67,8 @@ def test_the_least_redis_resource(tmp_path: Path) -> None:
         (
             POSTGRES.replace('url_env = "LEDGER_URL"', 'url = "postgresql://me:hunter2@db/ledger"'),
             [
-                "resources.ledger.url: holds a password; put the whole address into an environment variable and name "
-                "that: url_env"
+                "resources.ledger.url: holds a password; put the whole address into an environment variable and set "
+                "url_env"
             ],
         ),
         (
@@ -82,7 +81,7 @@ def test_the_least_redis_resource(tmp_path: Path) -> None:
         ),
         (
             POSTGRES.replace('"LEDGER_URL"', '"A"\nurl = "postgresql://db/x"'),
-            ["resources.ledger.url: url and url_env are two places for one thing; remove one"],
+            ["resources.ledger.url: set either url or url_env, not both"],
         ),
         (
             POSTGRES.replace('"LEDGER_URL"', '"A"\ndedupe = "ordered_lane"'),
@@ -101,8 +100,8 @@ def test_the_least_redis_resource(tmp_path: Path) -> None:
         (
             POSTGRES.replace('"LEDGER_URL"', '"A"\ndedupe = "ordered-lane"\nlane_results = 9'),
             [
-                "resources.ledger.lane_results: 9 is less than batch_limit, 256: what one batch did in a lane would "
-                "not all be recognised after a crash"
+                "resources.ledger.lane_results: 9 is less than batch_limit, 256: part of a batch would "
+                "not be recognised after a crash"
             ],
         ),
         (
@@ -111,7 +110,7 @@ def test_the_least_redis_resource(tmp_path: Path) -> None:
         ),
         (
             POSTGRES.split("[resources.ledger.effects")[0],
-            ['resources.ledger.effects: no effect; add [resources.ledger.effects.NAME] with sql = "…"'],
+            ["resources.ledger.effects: no effect; add [resources.ledger.effects.NAME] with sql = …"],
         ),
         (
             REDIS.replace('[["HINCRBY", "account:{account}", "cents", "{cents}"]]', '["INCR", "x"]'),
@@ -122,7 +121,7 @@ def test_the_least_redis_resource(tmp_path: Path) -> None:
         ),
         (
             REDIS.replace('"cents", "{cents}"', '"cents", 5'),
-            ["resources.counters.effects.count.commands: 5 is not a text; write every word of a command in quotes"],
+            ["resources.counters.effects.count.commands: 5 is not a string; write every word of a command in quotes"],
         ),
         (
             REDIS.replace('kind = "redis"', 'kind = "reddis"'),

@@ -12,14 +12,8 @@ from fencepost.raft.ports import Guarantee
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.s3.adapter import S3Resource
-from fencepost.runtime.compose_resources import make_resources
-from fencepost.runtime.config import (
-    FileResourceConfiguration,
-    HttpResourceConfiguration,
-    S3ResourceConfiguration,
-    definitions_digest,
-)
-from fencepost.runtime.definitions import check_definitions
+from fencepost.runtime.config import definitions_digest
+from fencepost.runtime.definitions import check_definitions, make_resources
 
 from .test_config import GOOD, problems, read
 
@@ -52,12 +46,12 @@ SECRETS = {"AWS_ACCESS_KEY_ID": "AKID", "AWS_SECRET_ACCESS_KEY": "hunter2", "API
 def test_the_least_of_each(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD + FILE + S3 + HTTP).resources
     files, objects, api = found["files"], found["objects"], found["api"]
-    assert isinstance(files, FileResourceConfiguration)
+    assert files.kind == "file"
     assert (files.path, files.guarantee, files.kept) == (tmp_path / "files", Guarantee.FENCED, 1024)
     assert files.effects["put"].steps == (("write", "{account}", "{cents}"), ("append", "log"))
-    assert isinstance(objects, S3ResourceConfiguration)
+    assert objects.kind == "s3"
     assert (objects.guarantee, objects.access_key_env) == (Guarantee.FENCED, "AWS_ACCESS_KEY_ID")
-    assert isinstance(api, HttpResourceConfiguration)
+    assert api.kind == "http"
     assert (api.guarantee, api.horizon_ns, api.effects["charge"].method) == (
         Guarantee.KEYED,
         23 * 3600 * 10**9,
@@ -89,7 +83,7 @@ def test_they_are_made_and_say_no_secret(tmp_path: Path) -> None:
             FILE.replace('[["write", "{account}", "{cents}"], ["append", "log"]]', '"write"'),
             ['put.steps: "write" is not a list of'],
         ),
-        (FILE.replace('"{cents}"', "5"), ["put.steps: 5 is not a text; write every word of a step in quotes"]),
+        (FILE.replace('"{cents}"', "5"), ["put.steps: 5 is not a string; write every word of a step in quotes"]),
         (
             FILE.replace('path = "files"', 'path = "files"\nkept = 100'),
             ["files.kept: 100 is less than batch_limit, 256"],

@@ -1,0 +1,159 @@
+"""The base class that registers a kind of resource, with the settings that all kinds share."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, field
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
+
+from ...raft.core.errors import CheckFailed, ConfigurationError
+from ...raft.core.options import SECOND
+from ...raft.effects.policy import OnDead
+from ...raft.ports import Guarantee, Resource
+from .ledger import Ledger
+from .settings import BOOL, DURATION, PAUSE, choice, count, setting, settings_of
+
+
+class Finding(NamedTuple):
+    """A result of ``check-config``. ``key`` is relative to the resource's table, and may be empty."""
+
+    key: str
+    text: str
+    warning: bool = False
+    """For what may be different where the node runs, such as its environment."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ResourceSettings(ABC):
+    """A subclass registers a kind of resource; an instance is one ``[resources.NAME]`` table."""
+
+    kind: ClassVar[str]
+    effect_type: ClassVar[type[Any]]
+    """The dataclass that each ``[resources.NAME.effects.EFFECT]`` table is read into."""
+    effects_optional: ClassVar[bool] = False
+    compared: ClassVar[tuple[str, ...]] = ()
+    """Fields that change what a command means, and so must be equal on all nodes."""
+    effect_not_compared: ClassVar[tuple[str, ...]] = ()
+    library: ClassVar[str] = ""
+    """For a built-in kind: the module that the extra of the same name installs."""
+
+    name: str
+    effects: Mapping[str, Any] = field(default_factory=dict)
+    required: bool = setting(
+        "required", BOOL, "whether the node is ready only once this resource is active", default=True
+    )
+    activation_timeout_ns: int = setting(
+        "activation_timeout",
+        DURATION,
+        "how long a required resource may be unavailable before the leader hands over",
+        default=30 * SECOND,
+    )
+    max_attempts: int | None = setting(
+        "max_attempts",
+        count(1, 1_000_000),
+        "failed attempts after which a command is dead; if unset, 10 and then until the horizon, if there is one",
+        default=None,
+    )
+    backoff_ns: int = setting("backoff", DURATION, "pause before the second attempt, at most", default=SECOND // 10)
+    backoff_max_ns: int = setting("backoff_max", DURATION, "the longest pause between attempts", default=30 * SECOND)
+    on_dead_name: str = setting(
+        "on_dead",
+        choice(*(each.value for each in OnDead)),
+        "whether a dead letter blocks its lane until it is redriven or discarded",
+        default=OnDead.CONTINUE.value,
+    )
+    dispatch_horizon_ns: int = setting(
+        "dispatch_horizon",
+        PAUSE,
+        "how long a possibly applied command is retried before it goes in doubt; 0s for no limit",
+        default=0,
+    )
+    slow_start: int = setting(
+        "slow_start", count(1, 10_000), "commands in a batch after an activation; doubled as they succeed", default=16
+    )
+    calls_at_once: int = setting(
+        "calls_at_once", count(0, 10_000), "maximum concurrent calls; 0 for the kind's own limit", default=0
+    )
+
+    @property
+    @abstractmethod
+    def guarantee(self) -> Guarantee:
+        """What is certain without connecting. A class attribute will do."""
+
+    @abstractmethod
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        """Build the adapter, without I/O. Raises :class:`ConfigurationError`."""
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        """Yield a key and a message for each conflict between settings. ``table`` is what the file contains."""
+        yield from ()
+
+    def compile(self, name: str, effect: Any) -> object:
+        """Parse one effect for :meth:`check`. Raises :class:`ConfigurationError` if it can never work."""
+        return None
+
+    def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:
+        """The offline check of ``check-config``. It connects to nothing and writes nothing."""
+        keys = list(settings_of(self.effect_type))
+        reported = set()
+        for name, effect in self.effects.items():
+            try:
+                self.compile(name, effect)
+            except ConfigurationError as error:
+                reported.add(error.message)
+                yield Finding(f"effects.{name}.{keys[0]}" if len(keys) == 1 else f"effects.{name}", error.message)
+        if self.library and find_spec(self.library) is None:
+            install = f"pip install '/path/to/fencepost[{self.kind}]'"
+            yield Finding("", f"{self.library} is not installed:  {install}", warning=True)
+        try:
+            self.make("check", environment)
+        except ConfigurationError as error:
+            if error.message not in reported:
+                yield Finding("", error.message, warning=True)
+
+    def definition(self) -> dict[str, Any]:
+        """What nodes compare, as JSON values. Addresses, paths and tuning may differ between machines.
+
+        It must not change between versions, or nodes would disagree during a rolling upgrade.
+        """
+        skipped = self.effect_not_compared
+        effects = {
+            name: {
+                key: value for key, value in asdict(each).items() if key not in skipped and not isinstance(value, Path)
+            }
+            for name, each in self.effects.items()
+        }
+        return {
+            "kind": self.kind,
+            "guarantee": self.guarantee.value,
+            "required": self.required,
+            "max_attempts": self.max_attempts or 10,
+            "backoff_ns": self.backoff_ns,
+            "backoff_max_ns": self.backoff_max_ns,
+            "on_dead": self.on_dead_name,
+            "dispatch_horizon_ns": self.dispatch_horizon_ns,
+            "schema": "",
+            "effects": effects,
+            **{name: getattr(self, name) for name in self.compared},
+        }
+
+    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
+        """What the resource has recorded, for an audit. Raises :class:`CheckFailed`."""
+        raise CheckFailed(f"resource {self.name!r} is of kind {self.kind}, which keeps no ledger")
+
+    def paths(self) -> dict[str, Path]:
+        """The settings that are local paths, by key."""
+        values = {key: getattr(self, name) for key, (name, _) in settings_of(type(self)).items()}
+        return {key: value for key, value in values.items() if isinstance(value, Path)}
+
+    def secret(self, environment: Mapping[str, str], variable: str) -> str:
+        """The value of an environment variable. Raises :class:`ConfigurationError` if it is unset or empty."""
+        if not environment.get(variable):
+            raise ConfigurationError(
+                f"resource {self.name!r}: the environment variable {variable} is not set",
+                next_step=f"set {variable} where the node runs; it is never logged",
+            )
+        return environment[variable]

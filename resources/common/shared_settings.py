@@ -1,0 +1,123 @@
+"""Settings that several kinds of resource share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar
+from urllib.parse import urlsplit
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.core.options import SECOND
+from .registration import ResourceSettings
+from .server_url import MALFORMED, is_malformed, malformed
+from .settings import DURATION, TEXT, Kind, count, did_you_mean, setting, show
+
+
+def _parse_variable(value: Any, _folder: Path) -> str:
+    if not isinstance(value, str) or re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", value) is None:
+        raise ValueError(f"{show(value)} is not the name of an environment variable")
+    return value
+
+
+VARIABLE = Kind("environment variable", _parse_variable)
+
+
+def word_lists(noun: str, example: str) -> Kind:
+    """A list of lists of strings, such as Redis commands."""
+
+    def parse(value: Any, _folder: Path) -> tuple[tuple[str, ...], ...]:
+        if not isinstance(value, list) or not value or not all(isinstance(words, list) and words for words in value):
+            raise ValueError(f"{show(value)} is not a list of {noun}s such as {example}")
+        for word in (word for words in value for word in words):
+            if not isinstance(word, str):
+                raise ValueError(f"{show(word)} is not a string; write every word of a {noun} in quotes")
+        return tuple(tuple(words) for words in value)
+
+    return Kind(f"list of {noun}s", parse, text=False)
+
+
+STEPS = word_lists("step", '[["append", "{account}", "{payload}"]]')
+
+
+def http_url(*, with_path: bool) -> Kind:
+    """An HTTP URL without credentials. Errors do not quote it."""
+
+    def parse(value: Any, folder: Path) -> str:
+        url: str = TEXT.parse(value, folder)
+        try:
+            parts = urlsplit(url)
+            _ = parts.port  # An invalid port raises.
+        except ValueError:
+            raise ValueError("not an address") from None
+        if parts.scheme not in ("https", "http") or not parts.hostname:
+            raise ValueError("must begin with https://" + did_you_mean(parts.scheme, ("https", "http")))
+        if "@" in parts.netloc:
+            raise ValueError("holds a user or a password; put that into an environment variable")
+        if parts.query or parts.fragment or (not with_path and parts.path.strip("/")):
+            raise ValueError("must end with its " + ("path" if with_path else "host or port"))
+        return url
+
+    return Kind("URL", parse)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerSettings(ResourceSettings):
+    """A server whose URL is in the file, or in the environment if it has a password."""
+
+    schemes: ClassVar[tuple[str, ...]]
+    example_url: ClassVar[str]
+
+    url: str = setting("url", TEXT, "the server's URL, without a password", default="")
+    url_env: str = setting("url_env", VARIABLE, "the environment variable that holds a URL with a password", default="")
+    connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        if "url_env" in table and "url" in table:
+            yield "url", "set either url or url_env, not both"
+        elif "url_env" not in table and "url" not in table:
+            yield "url_env", f'missing: the environment variable that holds the address, or url = "{self.example_url}"'
+        if not self.url:
+            return
+        if is_malformed(self.url):
+            yield "url", f"not an address: it {MALFORMED}"
+        elif (parts := urlsplit(self.url)).scheme not in self.schemes:
+            yield "url", f"must begin with {self.schemes[0]}://" + did_you_mean(parts.scheme, self.schemes)
+        elif parts.password is not None or "password=" in parts.query:
+            yield "url", "holds a password; put the whole address into an environment variable and set url_env"
+
+    def address(self, environment: Mapping[str, str]) -> str:
+        """The URL to connect to. Raises :class:`ConfigurationError`, which does not quote it."""
+        if not self.url_env:
+            return self.url
+        url = self.secret(environment, self.url_env)
+        if is_malformed(url):
+            raise malformed(self.name, f"the url in {self.url_env}")
+        if urlsplit(url).scheme not in self.schemes:
+            raise ConfigurationError(
+                f"resource {self.name!r}: the url in {self.url_env} does not begin with {self.schemes[0]}://",
+                next_step=f"correct {self.url_env} where the node runs",
+            )
+        return url
+
+
+@dataclass(frozen=True, kw_only=True)
+class BoundedLedgerSettings(ResourceSettings):
+    """A resource that remembers only its latest operations."""
+
+    compared = ("kept",)
+
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
+    kept: int = setting(
+        "kept", count(1, 100_000), "operations that are recognised exactly; older ones are put in doubt", default=1024
+    )
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        if self.kept < self.batch_limit:
+            yield "kept", less_than_a_batch(self.kept, self.batch_limit)
+
+
+def less_than_a_batch(kept: int, batch_limit: int) -> str:
+    return f"{kept} is less than batch_limit, {batch_limit}: part of a batch would not be recognised after a crash"

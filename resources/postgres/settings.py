@@ -1,0 +1,94 @@
+"""Registers the kind ``postgres``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from ...raft.core.options import SECOND
+from ...raft.ports import Guarantee, Resource
+from ..common.ledger import Ledger
+from ..common.settings import DURATION, SQL, choice, count, format_duration, setting
+from ..common.shared_settings import ServerSettings, less_than_a_batch
+from .adapter import PostgresBounds, PostgresResource
+from .audit import read_ledger
+from .effect import PostgresEffect, Statement
+from .tables import Dedupe
+
+
+@dataclass(frozen=True)
+class EffectSettings(PostgresEffect):
+    sql: str = setting("sql", SQL, "one statement; :names are fields of the payload")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings(ServerSettings):
+    kind = PostgresResource.kind
+    effect_type = EffectSettings
+    guarantee = Guarantee.FENCED
+    compared = ("schema", "dedupe")
+    library = "asyncpg"
+    schemes = ("postgresql", "postgres")
+    example_url = "postgresql://user@host:5432/database"
+
+    schema: str = setting(
+        "schema", SQL, "SQL run in one transaction at every connection; must be harmless to repeat", default=""
+    )
+    dedupe: str = setting(
+        "dedupe",
+        choice(*(design.value for design in Dedupe)),
+        "keep a row per operation (table), or each lane's position and latest results (ordered-lane)",
+        default=Dedupe.TABLE.value,
+    )
+    lane_results: int = setting(
+        "lane_results", count(1, 100_000), "results that each lane keeps, with ordered-lane", default=256
+    )
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
+    statement_timeout_ns: int = setting(
+        "statement_timeout", DURATION, "how long a statement may take", default=10 * SECOND
+    )
+    lock_timeout_ns: int = setting(
+        "lock_timeout", DURATION, "how long one wait for a lock may take", default=4 * SECOND
+    )
+    idle_timeout_ns: int = setting(
+        "idle_timeout",
+        DURATION,
+        "how long a transaction may idle, and so how long a frozen leader can block its successor",
+        default=2 * SECOND,
+    )
+
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        return PostgresResource(
+            self.name,
+            self.address(environment),
+            self.effects,
+            cluster_id=cluster_id,
+            schema=self.schema,
+            dedupe=Dedupe(self.dedupe),
+            lane_results=self.lane_results,
+            batch_limit=self.batch_limit,
+            bounds=PostgresBounds(
+                connect_ns=self.connect_timeout_ns,
+                statement_ns=self.statement_timeout_ns,
+                lock_ns=self.lock_timeout_ns,
+                idle_ns=self.idle_timeout_ns,
+            ),
+        )
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        yield from super().validate(table)
+        if self.lock_timeout_ns <= self.idle_timeout_ns:
+            idle, lock = format_duration(self.idle_timeout_ns), format_duration(self.lock_timeout_ns)
+            why = "a new leader would give up waiting before the server ends a frozen one"
+            yield "lock_timeout", f"{lock} is not longer than idle_timeout, {idle}: {why}"
+        if self.dedupe == Dedupe.ORDERED_LANE.value and self.lane_results < self.batch_limit:
+            yield "lane_results", less_than_a_batch(self.lane_results, self.batch_limit)
+        if self.dedupe == Dedupe.TABLE.value and "lane_results" in table:
+            yield "lane_results", 'only with dedupe = "ordered-lane"; a table keeps every result'
+
+    def compile(self, name: str, effect: EffectSettings) -> object:
+        return Statement(self.name, name, effect.sql)
+
+    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
+        return await read_ledger(self.address(environment))

@@ -1,0 +1,66 @@
+"""Registers the kind ``redis``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...raft.core.options import SECOND
+from ...raft.ports import Guarantee, Resource
+from ..common.ledger import Ledger
+from ..common.settings import BOOL, DURATION, PAUSE, count, setting
+from ..common.shared_settings import ServerSettings, word_lists
+from .adapter import RedisResource
+from .audit import read_ledger
+from .effect import RedisEffect, Template
+
+COMMANDS = word_lists("command", '[["INCRBY", "cents", "{cents}"]]')
+
+
+@dataclass(frozen=True)
+class EffectSettings(RedisEffect):
+    commands: tuple[tuple[str, ...], ...] = setting(
+        "commands", COMMANDS, "commands of one key each, applied atomically; {names} are fields of the payload"
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings(ServerSettings):
+    kind = RedisResource.kind
+    effect_type = EffectSettings
+    guarantee = Guarantee.KEYED  # The adapter reports fenced once it has seen that the server syncs every write.
+    compared = ("forget_after_ns", "assume_durable")
+    library = "redis"
+    schemes = ("redis", "rediss", "unix")
+    example_url = "redis://host:6379/0"
+
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=128)
+    forget_after_ns: int = setting(
+        "forget_after",
+        PAUSE,
+        "how long an operation is recognised; 0s for no limit. Anything else makes the resource keyed",
+        default=0,
+    )
+    assume_durable: bool = setting(
+        "assume_durable", BOOL, "assume that the server syncs every write when CONFIG GET is denied", default=False
+    )
+    answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
+
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        return RedisResource(
+            self.name,
+            self.address(environment),
+            self.effects,
+            cluster_id=cluster_id,
+            batch_limit=self.batch_limit,
+            forget_after_ns=self.forget_after_ns,
+            assume_durable=self.assume_durable,
+            connect_ns=self.connect_timeout_ns,
+            answer_ns=self.answer_timeout_ns,
+        )
+
+    def compile(self, name: str, effect: EffectSettings) -> object:
+        return Template(self.name, name, effect.commands)
+
+    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
+        return await read_ledger(self.address(environment), self.name)

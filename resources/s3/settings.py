@@ -1,0 +1,85 @@
+"""Registers the kind ``s3``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...raft.core.options import SECOND
+from ...raft.ports import Guarantee, Resource
+from ..common.ledger import Ledger
+from ..common.settings import DURATION, NAME, TEXT, setting, size
+from ..common.shared_settings import STEPS, VARIABLE, BoundedLedgerSettings, http_url
+from .adapter import Credentials, S3Place, S3Resource
+from .audit import read_ledger
+from .effect import S3Effect, Step
+
+
+@dataclass(frozen=True)
+class EffectSettings(S3Effect):
+    steps: tuple[tuple[str, ...], ...] = setting(
+        "steps",
+        STEPS,
+        'changes to the values in the object, applied atomically: ["set", key, value], ["append", key, value], '
+        '["add", key, number], ["at-least", key, number], ["delete", key]; {names} are fields of the payload',
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings(BoundedLedgerSettings):
+    kind = S3Resource.kind
+    effect_type = EffectSettings
+    guarantee = Guarantee.FENCED
+    library = "httpx"
+
+    bucket: str = setting("bucket", NAME, "an existing bucket")
+    key: str = setting("key", TEXT, 'the object\'s key; "fencepost/NAME.json" if empty', default="")
+    region: str = setting("region", NAME, "the region that requests are signed for", default="us-east-1")
+    endpoint: str = setting("endpoint", http_url(with_path=False), "https://host:port of a non-AWS store", default="")
+    access_key_env: str = setting(
+        "access_key_env", VARIABLE, "the environment variable that holds the access key", default="AWS_ACCESS_KEY_ID"
+    )
+    secret_key_env: str = setting(
+        "secret_key_env",
+        VARIABLE,
+        "the environment variable that holds the secret key",
+        default="AWS_SECRET_ACCESS_KEY",
+    )
+    session_token_env: str = setting(
+        "session_token_env",
+        VARIABLE,
+        "the environment variable that holds the session token, if any",
+        default="AWS_SESSION_TOKEN",
+    )
+    object_bytes_max: int = setting(
+        "object_max",
+        size(64 << 10, 32 << 20),
+        "how large the object may grow; it is read and written whole",
+        default=8 << 20,
+    )
+    connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
+    answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=10 * SECOND)
+
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        return S3Resource(
+            self.name,
+            *self._access(environment),
+            self.effects,
+            cluster_id=cluster_id,
+            batch_limit=self.batch_limit,
+            kept=self.kept,
+            object_bytes_max=self.object_bytes_max,
+            connect_ns=self.connect_timeout_ns,
+            answer_ns=self.answer_timeout_ns,
+        )
+
+    def compile(self, name: str, effect: EffectSettings) -> object:
+        return [Step(self.name, name, words) for words in effect.steps]
+
+    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
+        return await read_ledger(*self._access(environment), self.name)
+
+    def _access(self, environment: Mapping[str, str]) -> tuple[S3Place, Credentials]:
+        place = S3Place(self.bucket, self.key or f"fencepost/{self.name}.json", self.region, self.endpoint)
+        keys = self.secret(environment, self.access_key_env), self.secret(environment, self.secret_key_env)
+        return place, Credentials(*keys, environment.get(self.session_token_env, ""))

@@ -1,0 +1,76 @@
+"""Registers the kind ``sqlite``."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Guarantee, Resource
+from ..common.audit import read_ledger
+from ..common.ledger import Ledger
+from ..common.registration import Finding, ResourceSettings
+from ..common.settings import BOOL, PATH, PAUSE, SQL, count, setting
+from .adapter import SqliteResource
+from .effect import SqliteEffect, Statement, TableMissing
+
+
+@dataclass(frozen=True)
+class EffectSettings(SqliteEffect):
+    sql: str = setting("sql", SQL, "one statement; :names are fields of the payload")
+    think_ns: int = setting("think", PAUSE, "declared pause before the write, for demonstrations", default=0)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings(ResourceSettings):
+    kind = SqliteResource.kind
+    effect_type = EffectSettings
+    guarantee = Guarantee.FENCED
+    compared = ("schema",)
+
+    path: Path = setting("path", PATH, "the database file; every node must be able to open it")  # noqa: RUF009 - a field specifier
+    schema: str = setting("schema", SQL, "SQL run when the file is opened; must be harmless to repeat", default="")
+    foreign_keys: bool = setting(
+        "foreign_keys", BOOL, "enforce foreign keys, which SQLite does not by default", default=False
+    )
+    batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=512)
+
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        return SqliteResource(
+            self.name,
+            self.path,
+            self.effects,
+            cluster_id=cluster_id,
+            schema=self.schema,
+            foreign_keys=self.foreign_keys,
+            batch_limit=self.batch_limit,
+        )
+
+    def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:
+        """Try each statement on an empty database with the declared schema."""
+        with closing(sqlite3.connect(":memory:")) as database:
+            database.execute(f"PRAGMA foreign_keys={self.foreign_keys}")
+            try:
+                for _ in range(2):  # It must be repeatable.
+                    database.executescript(self.schema)
+            except sqlite3.Error as error:
+                yield Finding("schema", f"{error} (it is run at every start: use IF NOT EXISTS)")
+                return
+            for name, effect in self.effects.items():
+                key = f"effects.{name}.sql"
+                try:
+                    Statement(self.name, name, effect.sql).check(database)
+                except ConfigurationError as error:
+                    yield Finding(key, error.message)
+                except TableMissing as error:
+                    if not self.schema and "no such table" in str(error):
+                        yield Finding(key, f"not checked, because no schema is declared ({error})", warning=True)
+                    else:
+                        yield Finding(key, str(error))
+
+    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
+        return await asyncio.to_thread(read_ledger, self.path)
