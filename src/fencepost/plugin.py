@@ -1,0 +1,29 @@
+"""What a package needs to add a kind of resource, beside ``Resource`` and its values in :mod:`fencepost`."""
+
+from .resources.common.outcomes import failed, succeeded, unknown_effect
+from .resources.common.payload_template import NotBindable, Template, Values
+from .resources.common.registration import Finding, ResourceSettings
+from .resources.common.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
+from .resources.common.shared_settings import VARIABLE, ServerSettings
+
+__all__ = [
+    "BOOL",
+    "DURATION",
+    "NAME",
+    "PATH",
+    "TEXT",
+    "VARIABLE",
+    "Finding",
+    "NotBindable",
+    "ResourceSettings",
+    "ServerSettings",
+    "Template",
+    "Values",
+    "choice",
+    "count",
+    "failed",
+    "setting",
+    "size",
+    "succeeded",
+    "unknown_effect",
+]
