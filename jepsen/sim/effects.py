@@ -12,7 +12,6 @@ from ...raft.core.token import FencingToken
 from ...raft.effects.runtime import Completion
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from .loop import SimLoop
-from .process import Process
 from .resource import NO_TOKEN, OutsideResource, Request
 
 
@@ -63,9 +62,7 @@ class ResourceClient:
     dedupes_by_place = False
     refusal_tells = True
 
-    def __init__(
-        self, outside: OutsideResource, process: Process, thread: SimLoop, node: str, boot: int, chance: Random
-    ) -> None:
+    def __init__(self, outside: OutsideResource, thread: SimLoop, node: str, boot: int, chance: Random) -> None:
         spec = outside.spec
         self.name = spec.name
         self.guarantee = spec.guarantee
@@ -75,7 +72,6 @@ class ResourceClient:
         self.under_way = 0
         """``execute`` calls that have left and not come back."""
         self._outside = outside
-        self._process = process
         self._thread = thread
         self._node = node
         self._boot = boot

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING
 from .agenda import Agenda
 from .clock import SimClock
 from .disk import SimDisk
+from .disk_workers import HANGS
 from .settings import DiskSettings
 
 if TYPE_CHECKING:
     from .node import SimNode
-
-HANGS = -1
 
 
 class Host:
@@ -55,7 +54,7 @@ class Host:
         return low + int(self.chance.random() * (high - low + 1))
 
     def sync_ns(self) -> int:
-        """``SyncTimes``."""
+        """How long the next sync takes, or ``HANGS``."""
         if self.syncs_hang:
             return HANGS
         settings = self.settings

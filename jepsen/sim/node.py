@@ -1,45 +1,26 @@
-"""One process of a node, composed as the real one is, on the simulated machine under it.
-
-Real: data directory, log store, core, loop, applier, state machines, effects, client service, queries.
-Simulated: process, clock, disk, network, and the way to the resources.
-"""
+"""One process of a node: the shipped wiring on a simulated process, clock, disk, network and resources."""
 
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-from ...raft.core.configuration import Configuration
-from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.entry import Entry
 from ...raft.core.events import Effects, Event, Role
 from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
-from ...raft.effects.coordinator import EffectsCoordinator
-from ...raft.node.admin.commands import CommandCalls
-from ...raft.node.admin.members import MemberCalls
-from ...raft.node.admin.queries import NodeQueries
-from ...raft.node.admin.transfer import HandoverCalls
-from ...raft.node.apply.divergence import DivergenceWatch
 from ...raft.node.apply.machines import Applier
-from ...raft.node.entries import EntryReading
-from ...raft.node.loop import RaftLoop
-from ...raft.node.service import ClientService
-from ...raft.node.snapshots import SnapshotKeeper
-from ...raft.outbox.machine import OutboxMachine
-from ...runtime.peer_addresses import PeerAddresses
+from ...raft.ports import Machine
+from ...runtime.assembly import AssembledNode, Ports, Settings
 from ...storage.identity import DataDirectory
-from ...storage.log_store import FileLogStore
-from ...storage.recovery import Window
-from ...storage.snapshots import FileSnapshotStore, check_log_follows
-from ...transport.acquaintances import Acquaintances
-from ...transport.handshake import LocalNode
 from .clock import SimClock
+from .disk_workers import DiskWorker, LogWriter, SimRunner
 from .effects import QueryableClient, ResourceClient, SimRuntime
-from .logwriter import LogWriter
 from .process import Process
 from .registers import Registers
-from .runner import SimRunner
 from .transport import SimTransport
 
 if TYPE_CHECKING:
@@ -66,16 +47,24 @@ def node_at(address: str) -> str:
     return address.removeprefix("client-of-")
 
 
-class SimNode:
-    """From start to death. Raises what the real start raises when the disk is not fit to start on."""
+class SimNode(AssembledNode):
+    """One process from start to exit. Raises the same errors as a real node on a disk that it cannot recover."""
 
-    def __init__(self, world: Surroundings, host: Host, process: Process, clock: SimClock) -> None:
+    clock: SimClock
+    raft: SimRaft
+    writer: LogWriter
+    transport: SimTransport
+    resources: Mapping[str, ResourceClient]
+
+    def __init__(self, world: Surroundings, host: Host, process: Process) -> None:
         self.name = host.name
         self.host = host
         self.process = process
-        self.clock = clock
         self._world = world
-        directory = self.directory = DataDirectory.open(
+        self.registers = Registers()
+        self.effects_thread = process.thread()
+        self.runners: dict[str, SimRunner] = {}
+        directory = DataDirectory.open(
             DATA_DIRECTORY,
             cluster_id=CLUSTER_ID,
             node_id=host.name,
@@ -85,149 +74,46 @@ class SimNode:
             reserve_bytes=world.disk_settings.reserve_bytes,
         )
         self.boot = directory.boot
-        snapshots = FileSnapshotStore.open(directory)
-        newest = snapshots.newest()
-        options = world.options
-        store, recovered = FileLogStore.open(
-            directory,
-            segment_bytes=world.disk_settings.segment_bytes,
-            window=Window(options.window_entries, options.window_bytes),
+        ports = Ports(
+            directory=directory,
+            event_loop=process.loop,
+            clock=process.clock,
+            randomness=host,
+            transport=partial(SimTransport, world.network, process, directory),
+            runner=lambda name: self.runners.setdefault(name, SimRunner(process.loop, process.thread(), host.sync_ns)),
+            runtime=lambda: SimRuntime(process.loop, self.effects_thread),
+            resources=self._connect_resources,
+            machine=self.registers,
+            queries={"registers.read": self.registers.read},
+            log_writer=lambda store: LogWriter(store, process.thread(), host.sync_ns, on_sync=self._synced),
+            core=partial(SimRaft, world, self),
+            applier=partial(SimApplier, world, self),
         )
-        check_log_follows(directory.snapshots_path, newest, recovered)
-        self.writer = LogWriter(store, process.thread(), host, on_sync=self._synced)
-        self.raft = SimRaft(
-            node_id=host.name,
-            configuration=Configuration(tuple(sorted(directory.voters))),
-            hard_state=recovered.hard_state,
-            entries=recovered.entries,
-            commit_index=recovered.commit_index,
-            options=options,
-            between=host.between,
-            now=clock.monotonic_ns(),
-            snapshot=newest,
-            previous_index=recovered.previous_index,
-            previous_term=recovered.previous_term,
-            older=recovered.older,
-        )
-        self.raft.watched_by(world, self)
-        self.machine = OutboxMachine()
-        self.registers = Registers()
-        self.applier = SimApplier(
-            {EntryKind.OUTBOX: self.machine, EntryKind.EMBEDDED: self.registers}, point_entries=POINT_ENTRIES
-        )
-        self.applier.watched_by(world, self)
-        if newest is not None:
-            self.applier.adopt(self.applier.prepare(snapshots.contents(newest)), newest.last_index)
-        self.loop = RaftLoop(
-            raft=self.raft, log_store=self.writer, applier=self.applier, clock=clock, loop=process.loop
-        )
-        self._compose_effects()
-        self._compose_transport()
-        self.runner = SimRunner(process.loop, process.thread(), host)
-        self.loop.snapshots = SnapshotKeeper(
-            store=snapshots, applier=self.applier, runner=self.runner, loop=self.loop, send=self.transport.send
-        )
-        self.reader = SimRunner(process.loop, process.thread(), host)
-        """The thread that reads entries back from the log's files."""
-        self.loop.entries = EntryReading(store=self.writer, runner=self.reader, loop=self.loop)
-        self._compose_service()
-
-    def _compose_effects(self) -> None:
-        world, process, directory = self._world, self.process, self.directory
-        thread = self.effects_thread = process.thread()
-        """Where effects run, beside the node's own loop."""
-        self.resources = {
-            name: (QueryableClient if outside.spec.queryable else ResourceClient)(
-                outside, process, thread, self.name, self.boot, self.host.chance
-            )
-            for name, outside in world.resources.items()
-        }
-        self.runtime = SimRuntime(process.loop, thread)
-        self.effects = EffectsCoordinator(
-            node_id=self.name,
-            holder=f"{self.name}/{directory.instance_id}/{self.boot}/{self.host.chance.randbytes(4).hex()}",
-            incarnation=directory.incarnation,
-            node_loop=self.loop,
-            machine=self.machine,
-            resources=self.resources,
-            policies={name: outside.spec.policy for name, outside in world.resources.items()},
-            activation_policies={name: outside.spec.activation for name, outside in world.resources.items()},
-            dispatch_policies={name: outside.spec.dispatch for name, outside in world.resources.items()},
+        specs = [outside.spec for outside in world.resources.values()]
+        settings = Settings(
+            options=world.options,
+            peer_address=peer_address(self.name),
+            client_address=client_address(self.name),
+            peers={name: peer_address(name) for name in world.first_members if name != self.name},
+            retry_policies={spec.name: spec.policy for spec in specs},
+            activation_policies={spec.name: spec.activation for spec in specs},
+            dispatch_policies={spec.name: spec.dispatch for spec in specs},
             retention=world.retention,
-            runtime=self.runtime,
-            clock=self.clock,
-            randomness=self.host,
-            loop=process.loop,
+            segment_bytes=world.disk_settings.segment_bytes,
         )
+        super().__init__(ports, settings)
+        self.disk_workers: list[DiskWorker] = [self.writer, *self.runners.values()]
 
-    def _compose_transport(self) -> None:
-        directory = self.directory
-        local = LocalNode(
-            directory.cluster_id,
-            directory.incarnation,
-            self.name,
-            directory.instance_id,
-            client_address(self.name),
-            directory.voters,
-        )
-        acquaintances = Acquaintances(local, directory.known_instances(), directory.remember_instance, self.loop.fail)
-        self.transport = SimTransport(
-            self._world.network, self.process, local, acquaintances, self.loop, self.loop.fail
-        )
-        self.loop.turn_away = self.transport.turn_away
-        self.loop.transport = self.transport
-        first_members = {name: peer_address(name) for name in self._world.first_members if name != self.name}
-        self.peers = PeerAddresses(self.raft, first_members, self.transport.set_peers)
-
-    def _compose_service(self) -> None:
-        directory = self.directory
-        queries = NodeQueries(
-            loop=self.loop,
-            machine=self.machine,
-            identity={
-                "node_id": self.name,
-                "cluster_id": directory.cluster_id,
-                "incarnation": directory.incarnation,
-                "boot": self.boot,
-            },
-            links=self.transport.links,
-            resources=self.effects.status,
-            waiting_reason=self.effects.waiting_reason,
-            leader_address=self._leader_address,
-            addresses=self._addresses,
-        )
-        timers = self.process.loop
-        members = MemberCalls(self.loop, timers, leader_address=self._leader_address, addresses=self._addresses)
-        self.handover = HandoverCalls(self.loop, timers, self.effects, leader_address=self._leader_address)
-        commands = CommandCalls(
-            self.loop, timers, self.machine, lambda: self.effects.acting, leader_address=self._leader_address
-        )
-        self.service = ClientService(
-            loop=self.loop,
-            machine=self.machine,
-            leader_address=self._leader_address,
-            queries={**queries.methods(), "registers.read": self.registers.read},
-            slow_queries={
-                "resource.fences": self.effects.fences,
-                **members.methods(),
-                **self.handover.methods(),
-                **commands.methods(),
-            },
-        )
-        self.divergence = self.loop.divergence = DivergenceWatch(self.loop, self.transport.send)
-        for observer in (self.peers, self.effects, self.service, self.divergence):
-            self.loop.observe(observer)
-
-    def _leader_address(self, name: str) -> str:
-        return client_address(name) if name == self.name else self.transport.client_address(name)
-
-    def _addresses(self) -> dict[str, str]:
-        return {**self.peers.current(), self.name: peer_address(self.name)}
+    def _connect_resources(self) -> dict[str, ResourceClient]:
+        return {
+            name: (QueryableClient if outside.spec.queryable else ResourceClient)(
+                outside, self.effects_thread, self.name, self.boot, self.host.chance
+            )
+            for name, outside in self._world.resources.items()
+        }
 
     def start(self) -> None:
-        """As the real start: listen and dial, then the first turn."""
         self.transport.start()
-        self.peers.follow()
         self.loop.start()
 
     def _synced(self, sequence: int) -> None:
@@ -276,7 +162,8 @@ _step = Raft.step
 class SimRaft(Raft):
     """The core, watched: every step goes into the trace and to whoever looks on."""
 
-    def watched_by(self, world: Surroundings, node: SimNode) -> None:
+    def __init__(self, world: Surroundings, node: SimNode, **arguments: Any) -> None:
+        super().__init__(**arguments)
         self._world = world
         self._node = node
         self._number = node.host.number
@@ -324,7 +211,8 @@ class SimRaft(Raft):
 class SimApplier(Applier):
     """The applier, watched."""
 
-    def watched_by(self, world: Surroundings, node: SimNode) -> None:
+    def __init__(self, world: Surroundings, node: SimNode, machines: Mapping[int, Machine]) -> None:
+        super().__init__(machines, point_entries=POINT_ENTRIES)
         self._world = world
         self._node = node
 

@@ -20,9 +20,6 @@ from .surroundings import Surroundings
 
 CUT_OPERATIONS_MAX = 6
 """A process that ends during a write is cut off at one of its first so many operations, or behind the last."""
-DRAIN_S = 3.0
-HAND_OVER_S = 1.5
-"""Both as the real node's planned stop has them."""
 
 
 class Loss(Enum):
@@ -53,13 +50,12 @@ class Processes(Surroundings):
     def _boot(self, host: Host, starting: int, cut_at: int, power: bool) -> None:
         if host.node is not None or starting != host.starting:
             return
-        clock = host.clock()
-        process = Process(self.agenda, clock)
+        process = Process(self.agenda, host.clock())
         if cut_at:
             host.disk.end_at(cut_at, process.kill)
         asyncio._set_running_loop(process.loop)
         try:
-            node = SimNode(self, host, process, clock)
+            node = SimNode(self, host, process)
         except ProcessEnded:
             self._left_behind(host, Loss.TORN if power else Loss.NOTHING)
             self._ended(host, None, "cut off while it started")
@@ -119,14 +115,10 @@ class Processes(Surroundings):
         node = host.node
         if node is not None:
             node.process.kill(silent=loss is not Loss.NOTHING)
-            for busy, part in (
-                (node.writer.syncing, node.writer),
-                (node.runner.working, node.runner),
-                (node.reader.working, node.reader),
-            ):
-                if busy:
+            for worker in node.disk_workers:
+                if worker.busy:
                     host.disk.end_at(cut_at or host.chance.randint(1, CUT_OPERATIONS_MAX), lambda: None)
-                    part.cut_off()
+                    worker.cut_off()
         self._left_behind(host, loss)
         if node is not None:
             self._gone(host, node, why, told=loss is Loss.NOTHING)
@@ -174,9 +166,7 @@ class Processes(Surroundings):
         host, node = self.hosts[name], self.node(name)
 
         async def end() -> None:
-            node.service.stop_admitting()
-            await node.effects.drain(DRAIN_S)
-            await node.handover.hand_over(HAND_OVER_S)
+            await node.drain()
             self.outside.call_soon(ended)
 
         def ended() -> None:
@@ -249,6 +239,5 @@ class Processes(Surroundings):
         host = self.hosts[name]
         host.syncs_hang = False
         if host.node is not None:
-            host.node.writer.go_on()
-            host.node.runner.go_on()
-            host.node.reader.go_on()
+            for worker in host.node.disk_workers:
+                worker.go_on()

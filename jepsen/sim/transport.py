@@ -7,15 +7,17 @@ that it does not dial on the one that came from there.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING
 
 from ...raft.core.errors import AcknowledgedLost, FencepostError
 from ...raft.core.messages import Message
-from ...raft.ports import PeerHandler
+from ...raft.node.loop import RaftLoop
+from ...storage.identity import DataDirectory
 from ...transport.acquaintances import Acquaintances
 from ...transport.codec import Hello, Welcome
 from ...transport.handshake import LocalNode, hello_to_peer, welcome_to_peer
+from ...transport.peer_link import LinkStatus
 from .link import Link
 from .process import Process
 
@@ -27,13 +29,7 @@ class SimTransport:
     """The transport of one process."""
 
     def __init__(
-        self,
-        network: Network,
-        process: Process,
-        local: LocalNode,
-        acquaintances: Acquaintances,
-        handler: PeerHandler,
-        on_failure: Callable[[BaseException], None] = lambda error: None,
+        self, network: Network, process: Process, directory: DataDirectory, local: LocalNode, handler: RaftLoop
     ) -> None:
         self.name = local.node_id
         self.process = process
@@ -42,11 +38,12 @@ class SimTransport:
         self._network = network
         self._carry = network.carry
         self._local = local
-        self._acquaintances = acquaintances
-        self._on_failure = on_failure
+        self._acquaintances = Acquaintances(
+            local, directory.known_instances(), directory.remember_instance, handler.fail
+        )
         self._turned_away: dict[str, AcknowledgedLost] = {}
         self._links: dict[str, Link] = {}
-        self._client_addresses: dict[str, str] = {}
+        self._client_addresses = {self.name: local.client_address}
 
     def start(self) -> None:
         """Listen. Whom to dial, ``set_peers`` says."""
@@ -81,16 +78,9 @@ class SimTransport:
         else:
             link.dropped += 1
 
-    def links(self) -> dict[str, dict[str, Any]]:
-        """As the node's ``status`` shows them."""
+    def links(self) -> dict[str, LinkStatus]:
         return {
-            peer: {
-                "connected": link.up,
-                "client_address": self.client_address(peer),
-                "dropped": link.dropped,
-                "queued_bytes": 0,
-                "last_error": link.cause,
-            }
+            peer: LinkStatus(link.up, self.client_address(peer), 0, link.dropped, 0, link.cause)
             for peer, link in self._links.items()
         }
 
@@ -119,7 +109,7 @@ class SimTransport:
     def told(self, error: FencepostError) -> None:
         """Why the other end does not let this node in."""
         if isinstance(error, AcknowledgedLost):
-            self._on_failure(error)
+            self.handler.fail(error)
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
         """As the real one: close the connections, and say why when the peer comes again."""

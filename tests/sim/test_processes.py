@@ -66,7 +66,7 @@ def test_an_unsynced_write_is_there_after_a_kill_and_gone_after_a_power_cut(
         node = world.node(name)
         before = node.raft.log.last_index
         job = world.client().submit("a")
-        world.run_until(lambda: node.writer.syncing, what="a write under way")
+        world.run_until(lambda: node.writer.busy, what="a write under way")
         if power:
             world.cut_power(name, cut_at=cut_at, torn=False)
         else:

@@ -72,6 +72,10 @@ def test_with_its_directory_as_it_was_it_is_let_in_again() -> None:
         world.hosts[name].disk.restore(right)
         world.start(name)
         submit(world, "c")
+        # The old copy has used this boot number, so peers admit the right directory only at its next start.
+        assert "copies of one data directory" in leader.transport.links()[name].last_error
+        world.kill(name)
+        world.start(name)
         world.run_for(2 * SECOND)
         assert world.elect() is leader
         assert leader.raft.progress[name].match_index == leader.raft.log.last_index

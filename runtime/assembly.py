@@ -1,0 +1,292 @@
+"""The only place where the parts of a node are wired together.
+
+The shipped, the embedded and the simulated node are each an :class:`AssembledNode`. They differ in their ports.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from importlib import metadata
+from typing import Any, Protocol
+
+from ..raft.core.configuration import Configuration
+from ..raft.core.entry import EntryKind
+from ..raft.core.errors import AcknowledgedLost
+from ..raft.core.options import Options
+from ..raft.core.step import Raft
+from ..raft.effects.coordinator import EffectsCoordinator
+from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ..raft.effects.runtime import EffectsRuntime
+from ..raft.logs import get_logger
+from ..raft.node.admin.commands import CommandCalls
+from ..raft.node.admin.export import ReadingCalls
+from ..raft.node.admin.members import MemberCalls
+from ..raft.node.admin.queries import NodeQueries
+from ..raft.node.admin.transfer import HandoverCalls
+from ..raft.node.apply.divergence import DivergenceWatch
+from ..raft.node.apply.machines import Applier
+from ..raft.node.command_log import CommandLog, Lines
+from ..raft.node.entries import EntryReading
+from ..raft.node.events import RecentEvents
+from ..raft.node.loop import RaftLoop
+from ..raft.node.measures import NodeMeasures
+from ..raft.node.runner import BlockingRunner
+from ..raft.node.service import ClientService
+from ..raft.node.snapshots import SnapshotKeeper
+from ..raft.outbox.codec import Retention
+from ..raft.outbox.machine import OutboxMachine
+from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource, Transport
+from ..storage.identity import DataDirectory
+from ..storage.log_store import FileLogStore
+from ..storage.recovery import Window
+from ..storage.room import DEFAULT_LOW_BYTES
+from ..storage.snapshots import KEPT, FileSnapshotStore, check_log_follows
+from ..transport.address import dialable
+from ..transport.handshake import LocalNode
+from ..transport.peer_link import LinkStatus
+from .peer_addresses import PeerAddresses
+
+_LOG = get_logger("fencepost")
+
+VERSION = metadata.version("fencepost")
+DRAIN_TIMEOUT_S = 3.0
+"""How long a planned stop waits for running effects. The fence deals with any that take longer."""
+HAND_OVER_TIMEOUT_S = 1.5
+"""How long it then waits for a successor. Without one, the others hold an election after their timeout."""
+
+
+class PeerNetwork(Transport, Protocol):
+    """What a node needs of :class:`~fencepost.transport.peers.PeerTransport`."""
+
+    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None: ...
+
+    def turn_away(self, peer: str, error: AcknowledgedLost) -> None: ...
+
+    def links(self) -> dict[str, LinkStatus]: ...
+
+    def client_address(self, peer: str) -> str: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ports:
+    """Everything outside a node. Threads and resources come from factories, so a failed recovery leaks none."""
+
+    directory: DataDirectory
+    """Also provides the disk and entropy."""
+    event_loop: asyncio.AbstractEventLoop
+    clock: Clock
+    randomness: Randomness
+    transport: Callable[[LocalNode, RaftLoop], PeerNetwork]
+    runner: Callable[[str], BlockingRunner]
+    """Makes a named thread for blocking work."""
+    runtime: Callable[[], EffectsRuntime]
+    resources: Callable[[], Mapping[str, Resource]]
+    machine: Machine
+    """The application's state machine."""
+    queries: Mapping[str, Callable[[dict[str, Any]], Any]] = field(default_factory=dict)
+    """Reads of that machine, by method name."""
+    log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
+    """Drives the log store, which by default runs its own thread."""
+    while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Entered, on any thread, while the log or a snapshot is loaded."""
+    core: Callable[..., Raft] = Raft
+    applier: Callable[..., Applier] = Applier
+    """The simulation passes subclasses of these two that report every step to its checks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    options: Options
+    peer_address: str
+    client_address: str
+    peers: Mapping[str, str]
+    retry_policies: Mapping[str, RetryPolicy]
+    activation_policies: Mapping[str, ActivationPolicy]
+    dispatch_policies: Mapping[str, DispatchPolicy]
+    retention: Retention
+    segment_bytes: int
+    low_bytes: int = DEFAULT_LOW_BYTES
+    snapshots_kept: int = KEPT
+    log_commands: Lines = Lines.SOME
+    definitions_digest: str = ""
+
+
+class AssembledNode:
+    """A node recovered from its data directory and wired, but not started. Raises the storage errors of recovery."""
+
+    def __init__(self, ports: Ports, settings: Settings) -> None:
+        self.settings = settings
+        self.clock = ports.clock
+        directory = self.directory = ports.directory
+        self._recover(ports)
+        # Processes on copies of one directory have the same boot count; this tells them apart.
+        process = directory.entropy(4).hex()
+        self.identity = LocalNode(
+            directory.cluster_id,
+            directory.incarnation,
+            directory.node_id,
+            directory.instance_id,
+            settings.client_address,
+            directory.voters,
+            directory.boot,
+            process,
+        )
+        self.writer = ports.log_writer(self.log_store)
+        loop = self.loop = RaftLoop(
+            raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
+        )
+        self.resources = ports.resources()
+        self.runtime = ports.runtime()
+        self.effects = EffectsCoordinator(
+            node_id=directory.node_id,
+            holder=f"{directory.node_id}/{directory.instance_id}/{directory.boot}/{process}",
+            incarnation=directory.incarnation,
+            node_loop=loop,
+            machine=self.machine,
+            resources=self.resources,
+            policies=settings.retry_policies,
+            activation_policies=settings.activation_policies,
+            dispatch_policies=settings.dispatch_policies,
+            retention=settings.retention,
+            runtime=self.runtime,
+            clock=self.clock,
+            randomness=ports.randomness,
+            loop=ports.event_loop,
+        )
+        self.transport = loop.transport = ports.transport(self.identity, loop)
+        loop.turn_away = self.transport.turn_away
+        self.peers = PeerAddresses(self.raft, settings.peers, self.transport.set_peers)
+        self.peers.warn()
+        self.peers.follow()
+        self.entries = loop.entries = EntryReading(store=self.log_store, runner=ports.runner("entries"), loop=loop)
+        self.snapshots = loop.snapshots = SnapshotKeeper(
+            store=self.snapshot_store,
+            applier=self.applier,
+            runner=ports.runner("snapshots"),
+            loop=loop,
+            send=self.transport.send,
+            while_loading=ports.while_loading,
+        )
+        self.divergence = loop.divergence = DivergenceWatch(loop, self.transport.send)
+        self.events = RecentEvents(directory.node_id, self.clock.time_ns, self.effects.stale_refusals)
+        self.measures = NodeMeasures(loop)
+        self.service = self._service(ports)
+        log = CommandLog(loop, settings.log_commands)
+        for observer in (self.peers, self.effects, self.service, self.divergence, self.measures, self.events, log):
+            loop.observe(observer)
+
+    def _recover(self, ports: Ports) -> None:
+        directory, settings, options = self.directory, self.settings, self.settings.options
+        self.snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept)
+        snapshot = self.snapshot_store.newest()
+        with ports.while_loading():
+            self.log_store, recovered = FileLogStore.open(
+                directory,
+                segment_bytes=settings.segment_bytes,
+                low_bytes=settings.low_bytes,
+                window=Window(options.window_entries, options.window_bytes),
+            )
+        check_log_follows(directory.snapshots_path, snapshot, recovered)
+        _LOG.info(
+            "log recovered",
+            last_index=recovered.last_index,
+            in_memory=len(recovered.entries),
+            term=recovered.hard_state.term,
+            torn_bytes=recovered.torn_bytes,
+            snapshot=0 if snapshot is None else snapshot.last_index,
+            boot=directory.boot,
+        )
+        self.machine = OutboxMachine()
+        self.applier = ports.applier({EntryKind.OUTBOX: self.machine, EntryKind.EMBEDDED: ports.machine})
+        if snapshot is not None:
+            with ports.while_loading():
+                self.applier.adopt(self.applier.prepare(self.snapshot_store.contents(snapshot)), snapshot.last_index)
+        self.raft = ports.core(
+            node_id=directory.node_id,
+            configuration=Configuration(tuple(sorted(directory.voters))),
+            hard_state=recovered.hard_state,
+            entries=recovered.entries,
+            commit_index=recovered.commit_index,
+            options=options,
+            between=ports.randomness.between,
+            now=self.clock.monotonic_ns(),
+            snapshot=snapshot,
+            previous_index=recovered.previous_index,
+            previous_term=recovered.previous_term,
+            older=recovered.older,
+        )
+
+    def _service(self, ports: Ports) -> ClientService:
+        loop, timers, effects, options = self.loop, ports.event_loop, self.effects, self.settings.options
+        address = self.transport.client_address
+        identity = {
+            "node_id": self.identity.node_id,
+            "cluster_id": self.identity.cluster_id,
+            "incarnation": self.identity.incarnation,
+            "version": VERSION,
+        }
+        queries = NodeQueries(
+            loop=loop,
+            machine=self.machine,
+            identity={
+                **identity,
+                "boot": self.identity.boot,
+                "definitions_digest": self.settings.definitions_digest,
+                "retention_wanted": self.settings.retention._asdict(),
+                "timing": {"heartbeat_ns": options.heartbeat_interval, "election_timeout_ns": options.election_timeout},
+            },
+            links=self._links,
+            resources=effects.status,
+            waiting_reason=effects.waiting_reason,
+            leader_address=address,
+            addresses=self._addresses,
+            disk=self.disk_status,
+            happened=self.events.since,
+        )
+        self.handover = HandoverCalls(loop, timers, effects, leader_address=address)
+        self.export = ReadingCalls(
+            loop,
+            timers,
+            ports.runner("reading"),
+            read_log=self.log_store.read,
+            identity=identity,
+            session_prefix=self.identity.process,
+            leader_address=address,
+        )
+        return ClientService(
+            loop=loop,
+            machine=self.machine,
+            leader_address=address,
+            queries={**queries.methods(), **ports.queries},
+            slow_queries={
+                "resource.fences": effects.fences,
+                **effects.modes.methods(),
+                **MemberCalls(loop, timers, leader_address=address, addresses=self._addresses).methods(),
+                **self.handover.methods(),
+                **self.export.methods(),
+                **CommandCalls(loop, timers, self.machine, lambda: effects.acting, leader_address=address).methods(),
+            },
+        )
+
+    def _addresses(self) -> dict[str, str]:
+        return {**self.peers.current(), self.identity.node_id: dialable(self.settings.peer_address)}
+
+    def _links(self) -> dict[str, dict[str, Any]]:
+        shown = ("connected", "client_address", "dropped", "queued_bytes", "last_error")
+        return {peer: {name: getattr(link, name) for name in shown} for peer, link in self.transport.links().items()}
+
+    def disk_status(self) -> dict[str, Any]:
+        status = self.log_store.status()
+        shown = ("free_bytes", "low", "reserve_held", "syncs", "written_bytes")
+        return {name: getattr(status, name) for name in shown} | {"segments": status.segment - status.first_segment + 1}
+
+    async def drain(self) -> None:
+        """Begin a planned stop: refuse new work, finish running effects, hand over leadership. Each step is bounded."""
+        self.service.stop_admitting()
+        if not await self.effects.drain(DRAIN_TIMEOUT_S):
+            _LOG.warning("effects still under way at the end of the drain", seconds=DRAIN_TIMEOUT_S)
+        if self.raft.configuration.voters != (self.identity.node_id,):
+            await self.handover.hand_over(HAND_OVER_TIMEOUT_S)

@@ -1,0 +1,63 @@
+"""Nodes are wired in runtime/assembly.py and nowhere else."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from fencepost.jepsen.sim.node import SimNode
+from fencepost.runtime import assembly
+from fencepost.runtime.node import ComposedNode
+
+ROOT = Path(__file__).resolve().parents[2]
+ASSEMBLY = ROOT / "runtime/assembly.py"
+PARTS = {
+    name
+    for name, value in vars(assembly).items()
+    if isinstance(value, type)
+    and value.__module__.startswith(
+        ("fencepost.raft.node", "fencepost.raft.effects.coordinator", "fencepost.runtime.peer_addresses")
+    )
+} - {"Applier", "Lines"}  # Offline tools apply logs without a node, and Lines is a setting.
+
+
+def wired_in(source):
+    """The parts that the source constructs or subclasses, and the attributes that it sets on a node's loop."""
+    nodes = list(ast.walk(ast.parse(source)))
+    aliases = {node.asname: node.name for node in nodes if isinstance(node, ast.alias)}
+
+    def name(node):
+        written = getattr(node, "attr", None) or getattr(node, "id", "")
+        return aliases.get(written, written)
+
+    made = {name(node.func) for node in nodes if isinstance(node, ast.Call)}
+    made |= {name(base) for node in nodes if isinstance(node, ast.ClassDef) for base in node.bases}
+    stores = [node for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
+    return (made & PARTS) | {f"loop.{node.attr}" for node in stores if name(node.value) == "loop"}
+
+
+def test_no_part_is_wired_outside_the_assembly():
+    paths = [path for folder in ("runtime", "cli", "jepsen", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
+    found = {path: parts for path in paths if (parts := wired_in(path.read_text()))}
+    assert found.pop(ASSEMBLY) >= {"RaftLoop", "EffectsCoordinator", "ClientService", "SnapshotKeeper"}
+    assert found == {}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "RaftLoop(raft=raft)",
+        "service.ClientService()",
+        "from x import RaftLoop as Loop\nLoop()",
+        "class Mine(EffectsCoordinator): ...",
+        "node.loop.transport = mine",
+    ],
+)
+def test_wiring_is_detected(source):
+    assert wired_in(source)
+
+
+@pytest.mark.parametrize("kind", [ComposedNode, SimNode])
+def test_no_node_overrides_a_step_of_the_assembly(kind):
+    assert kind.__bases__ == (assembly.AssembledNode,)
+    assert [name for name in vars(kind) if name in vars(assembly.AssembledNode) and not name.startswith("__")] == []
