@@ -21,8 +21,8 @@ from ..transport.listener import ClientListener
 from ..transport.peers import PeerTransport
 from . import policies
 from .assembly import AssembledNode, Ports, Settings
-from .compose_resources import make_resources
 from .config import NodeConfiguration, definitions_digest
+from .definitions import make_resources
 from .parts import Parts
 
 _LOG = get_logger("fencepost")

@@ -1,1 +1,0 @@
-from .definitions import make_resources as make_resources
