@@ -284,6 +284,15 @@ class Fence(NamedTuple):
     holder: str
 
 
+class StoredFence(NamedTuple):
+    """The highest token a resource has accepted. Scope: (cluster, resource)."""
+
+    resource: str
+    cluster: str
+    token: FencingToken
+    holder: str
+
+
 class Resource(Protocol):
     """One protected outside thing with its own fence (docs/guarantees.md).
 
@@ -366,3 +375,71 @@ class PrunableResource(Resource, Protocol):
         may be more. In one atomic step behind the fence; to be repeated after any failure.
 
         Raises what ``execute`` raises."""
+
+
+@runtime_checkable
+class ReleasableResource(Protocol):
+    """A resource whose ledger can change owner. Called on the effects loop, after ``open``, without a claim."""
+
+    async def foreign_fence(self) -> StoredFence | None:
+        """The stored fence if another cluster owns the ledger, otherwise None. Writes nothing."""
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        """Take the ledger from cluster ``owner``, and return whether there was one to take.
+
+        One atomic, durable step: delete the resource's operations, lane positions, claims and refusals, then store the
+        fence as this cluster's first claim would. The protected data and the fence mode are kept. The ledger is
+        never without an owner, or a surviving node of the old cluster could claim it and repeat its operations.
+        """
+
+
+class FenceMode(StrEnum):
+    """How a resource treats other programs' writes, which carry no token. Tokens are checked in every mode."""
+
+    OFF = "off"
+    """Nobody looks for writes without a token."""
+    OBSERVE = "observe"
+    """They are applied and counted."""
+    ENFORCE = "enforce"
+    """They are refused."""
+
+    @property
+    def rank(self) -> int:
+        return list(FenceMode).index(self)
+
+
+class ModeReport(NamedTuple):
+    """What a resource says of its mode. Times are nanoseconds since the Unix epoch, 0 for never."""
+
+    mode: FenceMode
+    since_ns: int
+    """When it came into this mode."""
+    observed_ns: int
+    """When anybody began to look."""
+    unfenced: int
+    """Rows, statements or requests that were applied without a token: which of them, the kind says."""
+    would_reject: int
+    """Of what was applied, what ``enforce`` would have refused."""
+    last_unfenced_ns: int
+    guarded: list[str]
+    """The tables, or the like, that are looked at."""
+    unguarded: list[str]
+    """Those that effects write to, and that cannot be."""
+
+
+OFF = ModeReport(FenceMode.OFF, 0, 0, 0, 0, 0, [], [])
+
+
+@runtime_checkable
+class ModalResource(Protocol):
+    """A resource that can tell a write without a token from its own. Called on the effects loop."""
+
+    @property
+    def mode_seen(self) -> ModeReport | None:
+        """As it was when this process last looked, from any thread. None where this one has no modes."""
+
+    async def mode(self) -> ModeReport: ...
+
+    async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
+        """One step further. Under the fence: raises what ``execute`` raises, and :class:`ModeRefused` for a step back,
+        one too far, or one to ``enforce`` with a write without a token in the last ``quiet_ns``."""

@@ -32,7 +32,7 @@ class KeyedApi:
     def load(self) -> None:
         rows = read_calls(self.log)
         self._calls = len(rows)
-        self.first = {row["key"]: row for row in reversed(rows)}
+        self.first: dict[str, dict[str, Any]] = {row["key"]: row for row in reversed(rows)}
         with self.log.open("a") as log:  # Drop a line that a crash cut short.
             log.truncate(sum(len(json.dumps(row)) + 1 for row in rows))
 

@@ -1,73 +1,22 @@
-"""How strictly a resource treats writes without a token: off, then observe, then enforce, and never back.
-
-A write with a token is compared in every mode, from the first one on. The mode is about the others: writes of programs
-that reach the resource beside fencepost and show no token (docs/resources/README.md).
-"""
+"""The operator requests that read or change a resource's fence: its mode and its owner."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
-from enum import StrEnum
 from functools import partial
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple
 
-from ..core.errors import CommandInvalid, FencepostError, ModeRefused, ModeUnsupported, NotFound, NotLeader
-from ..core.token import FencingToken
-from ..ports import Resource
+from ..core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
+from ..core.token import token_json
+from ..logs import get_logger
+from ..ports import OFF, FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
 from .authority import Authority
-from .release import release
 from .runtime import EffectsRuntime
 
+__all__ = ["OFF", "FenceMode", "ModeCalls", "modal", "mode_json", "seen_json"]
 
-class FenceMode(StrEnum):
-    OFF = "off"
-    """Nobody looks for writes without a token."""
-    OBSERVE = "observe"
-    """They are applied and counted."""
-    ENFORCE = "enforce"
-    """They are refused."""
-
-    @property
-    def rank(self) -> int:
-        return list(FenceMode).index(self)
-
-
-class ModeReport(NamedTuple):
-    """What a resource says of its mode. Times are nanoseconds since the Unix epoch, 0 for never."""
-
-    mode: FenceMode
-    since_ns: int
-    """When it came into this mode."""
-    observed_ns: int
-    """When anybody began to look."""
-    unfenced: int
-    """Rows, statements or requests that were applied without a token: which of them, the kind says."""
-    would_reject: int
-    """Of what was applied, what ``enforce`` would have refused."""
-    last_unfenced_ns: int
-    guarded: list[str]
-    """The tables, or the like, that are looked at."""
-    unguarded: list[str]
-    """Those that effects write to, and that cannot be."""
-
-
-OFF = ModeReport(FenceMode.OFF, 0, 0, 0, 0, 0, [], [])
-
-
-@runtime_checkable
-class ModalResource(Protocol):
-    """A resource that can tell a write without a token from its own. Called on the effects loop."""
-
-    @property
-    def mode_seen(self) -> ModeReport | None:
-        """As it was when this process last looked, from any thread. None where this one has no modes."""
-
-    async def mode(self) -> ModeReport: ...
-
-    async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
-        """One step further. Under the fence: raises what ``execute`` raises, and :class:`ModeRefused` for a step back,
-        one too far, or one to ``enforce`` with a write without a token in the last ``quiet_ns``."""
+_log = get_logger(__name__)
 
 
 class _Reason(NamedTuple):
@@ -106,33 +55,6 @@ def modal(resource: Resource) -> ModalResource | None:
     if not isinstance(resource, ModalResource) or resource.mode_seen is None:
         return None
     return resource
-
-
-def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, now_ns: int) -> bool:
-    """Whether there is anything to do. Raises :class:`ModeRefused`. To be called inside the atomic step."""
-    if wanted is found.mode:
-        return False
-    if wanted.rank < found.mode.rank:
-        raise ModeRefused(
-            f"resource {name!r} is in mode {found.mode}, and there is no way back to {wanted}",
-            next_step="nothing: whoever wrote without a token under enforce was refused and may rely on nothing else",
-        )
-    if wanted.rank > found.mode.rank + 1:
-        raise ModeRefused(
-            f"resource {name!r} is in mode {found.mode}: nobody knows yet who writes there without a token",
-            next_step=f"fencepost resource mode {name} observe",
-        )
-    # Not below 0: the write may have been stamped by a server whose clock is ahead of this one.
-    quiet_for_ns = max(now_ns - max(found.observed_ns, found.last_unfenced_ns), 0)
-    if wanted is FenceMode.ENFORCE and quiet_for_ns < quiet_ns:
-        what = "the last write without a token was" if found.last_unfenced_ns else "observed for only"
-        seconds = quiet_for_ns / 1e9
-        raise ModeRefused(
-            f"resource {name!r}: {what} {seconds:.0f} s{' ago' if found.last_unfenced_ns else ''}, and "
-            f"{quiet_ns / 1e9:.0f} s without one are asked for; {found.unfenced} were counted so far",
-            next_step="find who writes beside fencepost, or shorten --after if you know them",
-        )
-    return True
 
 
 def mode_json(report: ModeReport) -> dict[str, Any]:
@@ -212,3 +134,29 @@ class ModeCalls:
             return {"resource": name, "now_ns": self._time_ns(), **mode_json(report)}
 
         self._runtime.run(ask, reply)
+
+
+async def release(resource: Resource, authority: Authority | None, owner: str) -> dict[str, Any]:
+    """The answer to ``resource.release``. Without ``owner`` it only reports which other cluster owns the ledger."""
+    name = resource.name
+    if not isinstance(resource, ReleasableResource):
+        raise CommandInvalid(
+            f"resource {name!r} is of kind {resource.kind} and has no ledger that fencepost can release",
+            next_step="reset the fence in the system that stores it, or use another resource name",
+        )
+    await resource.open()
+    found = await resource.foreign_fence()
+    released = False
+    if owner:
+        if authority is None or authority.revoked:
+            raise NotLeader("only the leader can release a resource", next_step="try again")
+        released = await resource.release(authority.token, authority.holder, owner)
+    if released:
+        _log.warning("resource released", resource=name, previous_cluster=owner)
+    return {
+        "resource": name,
+        "owner": found and found.cluster,
+        "token": found and token_json(found.token),
+        "holder": found and found.holder,
+        "released": released,
+    }

@@ -13,10 +13,9 @@ import msgspec
 
 from ...raft.core.errors import FencepostError, WrongCluster
 from ...raft.core.token import FencingToken
-from ...raft.effects.release import check_release
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus
 from .asking import answer
-from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
+from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence, check_release
 from .outcomes import BEHIND, Known, replay, superseded
 
 CLAIMS_KEPT = 100

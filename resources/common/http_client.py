@@ -7,12 +7,16 @@ import base64
 import re
 import ssl
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from email.utils import parsedate_to_datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...raft.core.errors import ConfigurationError
 
 if TYPE_CHECKING:
     import httpx
+
+PAUSE_NS_MAX = 3_600_000_000_000
+"""The longest Retry-After that is honoured."""
 
 # A compressed answer could grow without bound while it is unpacked, and carries a weak ETag.
 _DEFAULT_HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "fencepost"}
@@ -42,14 +46,24 @@ def charset_of(content_type: str) -> str:
     return found[1] if found else ""
 
 
-class Reply:
-    """An answer that was read to its end, or to its bound."""
+def retry_after_ns(headers: Mapping[str, str], now_ns: int) -> int:
+    """Seconds or a date (RFC 9110, section 10.2.3), in nanoseconds from now; 0 for neither."""
+    value = headers.get("Retry-After", "").strip()
+    if value.isascii() and value.isdigit():
+        return min(int(value[:10]) * 1_000_000_000, PAUSE_NS_MAX)
+    try:
+        until_ns = int(parsedate_to_datetime(value).timestamp() * 1e9)
+    except (ValueError, TypeError, OverflowError):
+        return 0
+    return max(0, min(until_ns - now_ns, PAUSE_NS_MAX))
 
-    def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
-        self.status = status
-        self.headers = headers
-        """Names in any case."""
-        self.body = body
+
+class Reply(NamedTuple):
+    """A response, read to its end or to the size limit. Header names are case-insensitive."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
 
 
 class HttpClient:

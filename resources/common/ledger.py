@@ -10,15 +10,7 @@ from typing import NamedTuple
 
 from ...raft.core.errors import DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
-
-
-class StoredFence(NamedTuple):
-    """The highest token a resource has accepted. Scope: (cluster, resource)."""
-
-    resource: str
-    cluster: str
-    token: FencingToken
-    holder: str
+from ...raft.ports import StoredFence as StoredFence
 
 
 class ClaimRecord(NamedTuple):
@@ -123,3 +115,19 @@ def check_kept(resource: str, stored: StoredFence | None, claimed: FencingToken 
         next_step="nothing: it is claimed again before it is used",
         outcome=Outcome.RETRY,
     )
+
+
+def check_release(resource: str, stored: StoredFence | None, cluster: str, owner: str) -> bool:
+    """Whether there is a ledger to take from ``owner``. Call it inside the atomic step.
+
+    False for this cluster's own ledger, so a repeated request deletes nothing. Raises :class:`WrongCluster` if a third
+    cluster owns it.
+    """
+    if stored is None or stored.cluster == cluster:
+        return False
+    if stored.cluster != owner:
+        raise WrongCluster(
+            f"resource {resource!r} belongs to cluster {stored.cluster!r}, not to {owner!r}; nothing was released",
+            next_step=f"check that cluster {stored.cluster!r} is deleted, then: fencepost resource release {resource}",
+        )
+    return True

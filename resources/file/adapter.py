@@ -23,12 +23,11 @@ from ...raft.core.errors import (
     WrongCluster,
 )
 from ...raft.core.token import FencingToken
-from ...raft.effects.release import check_release
 from ...raft.logs import get_logger
 from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
 from ...raft.values import encode
 from ..common.asking import UNTOLD, still_holds
-from ..common.ledger import StoredFence, check_kept
+from ..common.ledger import StoredFence, check_kept, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
 from .calls import Calls

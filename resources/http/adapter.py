@@ -17,12 +17,23 @@ import msgspec
 
 from ...raft.core.errors import ConfigurationError, ModeRefused, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
-from ...raft.effects.modes import OFF, FenceMode, ModeReport, check_step
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from ...raft.ports import (
+    OFF,
+    Answered,
+    Attempt,
+    AttemptOutcome,
+    AttemptStatus,
+    Fence,
+    FenceMode,
+    Found,
+    Guarantee,
+    ModeReport,
+)
 from ...raft.values import parse
 from ..common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from ..common.http_secrets import Secrets, origin
 from ..common.ledger import StoredFence, check_fence
+from ..common.modes import check_step
 from ..common.outcomes import failed, unknown_effect, waits
 from ..common.payload_template import NotBindable
 from .answer import CONFLICTS, StoredErrors, is_busy, outcome_of

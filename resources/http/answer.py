@@ -10,16 +10,13 @@ import re
 import zlib
 from collections import OrderedDict
 from collections.abc import Mapping
-from email.utils import parsedate_to_datetime
 
 from ...raft.ports import AttemptOutcome, AttemptStatus
 from ...raft.values import InvalidValue, encode, parse
-from ..common.http_client import Reply, charset_of
+from ..common.http_client import Reply, charset_of, retry_after_ns
 from ..common.http_secrets import Secrets
 from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
 
-PAUSE_NS_MAX = 3_600_000_000_000
-"""A pause that is asked for is kept up to an hour."""
 REMEMBERED = 10_000
 AWAY = frozenset({502, 503, 504})
 """What a gateway says for a server that is not there: it says nothing about what is stored under a key."""
@@ -66,18 +63,6 @@ def is_busy(reply: Reply) -> bool:
 
 def is_replay(headers: Mapping[str, str]) -> bool:
     return any(headers.get(name, "").lower() == "true" for name in REPLAYED_HEADERS)
-
-
-def retry_after_ns(headers: Mapping[str, str], now_ns: int) -> int:
-    """Seconds or a date (RFC 9110, section 10.2.3), in nanoseconds from now; 0 for neither."""
-    value = headers.get("Retry-After", "").strip()
-    if value.isascii() and value.isdigit():
-        return min(int(value[:10]) * 1_000_000_000, PAUSE_NS_MAX)
-    try:
-        until_ns = int(parsedate_to_datetime(value).timestamp() * 1e9)
-    except (ValueError, TypeError, OverflowError):
-        return 0
-    return max(0, min(until_ns - now_ns, PAUSE_NS_MAX))
 
 
 def _result(reply: Reply, body_bytes_max: int) -> bytes:

@@ -7,8 +7,7 @@ from typing import Any
 
 from ...raft.core.errors import DuplicateGeneration, FenceError, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
-from ...raft.effects.modes import OFF, FenceMode, ModeReport
-from ...raft.ports import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...raft.ports import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
 from ...raft.values import json_or_text
 from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply
 from ..common.http_secrets import origin

@@ -16,12 +16,10 @@ from typing import Any, ClassVar
 
 from ...raft.core.errors import ConfigurationError, FenceError
 from ...raft.core.token import FencingToken
-from ...raft.effects.modes import FenceMode, ModeReport
-from ...raft.effects.release import check_release
 from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Guarantee, ModeReport
 from ..common.asking import UNTOLD, answer
-from ..common.ledger import StoredFence, check_fence
+from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.outcomes import Known, again
 from ..common.pruning import Row, sift
 from ..common.sql_ledger import Again, BatchRefused, Claim, OneByOne, refusable

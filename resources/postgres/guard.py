@@ -16,8 +16,9 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.effects.modes import OFF, FenceMode, ModeReport, check_step
 from ...raft.logs import get_logger
+from ...raft.ports import OFF, FenceMode, ModeReport
+from ..common.modes import check_step
 from .effect import Statement
 from .errors import Cause, cause_of, sqlstate
 from .guard_tables import (

@@ -18,7 +18,7 @@ from typing import Any, ClassVar
 from ...raft import values
 from ...raft.core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
-from ...raft.effects.handlers import ClaimContext, EffectContext, Permanent, Retryable
+from ...raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
 from ...raft.logs import get_logger
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ..common.ledger import StoredFence, check_fence

@@ -9,7 +9,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 from ...raft.core.errors import FenceError
-from ...raft.effects.handlers import Permanent, Retryable
+from ...raft.handlers import Permanent, Retryable
 
 
 class HandlerCrashed(Exception):

@@ -15,11 +15,10 @@ from typing import Any, ClassVar
 
 from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
-from ...raft.effects.release import check_release
 from ...raft.logs import get_logger
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ..common.asking import UNTOLD, answer, still_holds
-from ..common.ledger import StoredFence, check_fence, check_kept
+from ..common.ledger import StoredFence, check_fence, check_kept, check_release
 from ..common.outcomes import BEHIND, Known, failed, replay, succeeded, superseded, unknown_effect, waits
 from ..common.payload_template import NotBindable
 from . import script as script

@@ -13,8 +13,7 @@ from urllib.parse import quote, urlsplit
 from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
 from ..common.compare_and_set import AnswerLost, Conflict, Versioned
-from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply
-from ..http.answer import retry_after_ns
+from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply, retry_after_ns
 from .signature import Credentials, signed
 
 _CODE = re.compile(rb"<Code>([A-Za-z0-9.]{1,100})</Code>")

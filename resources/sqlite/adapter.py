@@ -20,12 +20,11 @@ from typing import ClassVar, TypeVar
 
 from ...raft.core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
-from ...raft.effects.modes import FenceMode, ModeReport, check_step
-from ...raft.effects.release import check_release
 from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Guarantee, ModeReport
 from ..common.asking import UNTOLD, answer
-from ..common.ledger import StoredFence, check_fence
+from ..common.ledger import StoredFence, check_fence, check_release
+from ..common.modes import check_step
 from ..common.outcomes import Known
 from ..common.sql_ledger import Again, BatchRefused, Claim, OneByOne, refusable
 from .batch import Batch

@@ -30,8 +30,8 @@ from ...raft.core.errors import (
     WrongCluster,
 )
 from ...raft.core.token import FencingToken
-from ...raft.effects.modes import FenceMode
 from ...raft.logs import get_logger
+from ...raft.ports import FenceMode
 from ...resources.common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
 from ...transport.http_problem import HttpAnswer, json_answer, problem_of

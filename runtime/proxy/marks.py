@@ -19,7 +19,7 @@ import msgspec
 
 from ...raft.core.errors import ConfigurationError, FenceError, FencepostError, OperationIdReused
 from ...raft.core.token import FencingToken
-from ...raft.effects.modes import FenceMode
+from ...raft.ports import FenceMode
 from ...resources.common.http_secrets import origin
 from ...resources.common.ledger import StoredFence, check_fence
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.effects.modes import FenceMode
+from ...raft.ports import FenceMode
 from ...resources.common.settings import (
     ADDRESS,
     BOOL,
@@ -21,7 +21,7 @@ from ...resources.common.settings import (
     setting,
     size,
 )
-from ..config_resources import VARIABLE
+from ...resources.common.shared_settings import VARIABLE
 
 _S = 1_000_000_000
 

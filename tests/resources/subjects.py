@@ -11,9 +11,8 @@ from typing import Any, Protocol
 
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.handlers import Permanent
-from fencepost.raft.effects.modes import FenceMode
-from fencepost.raft.ports import Attempt, Resource
+from fencepost.raft.handlers import Permanent
+from fencepost.raft.ports import Attempt, FenceMode, Resource
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.common.ledger import Ledger
 from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource

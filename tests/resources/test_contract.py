@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.effects.modes import FenceMode
+from fencepost.raft.ports import FenceMode
 
 from .contract import FencedContract
 from .subjects import MemorySubject, SqliteSubject

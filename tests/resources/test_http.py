@@ -19,8 +19,8 @@ from fencepost.raft.core.errors import (
     StaleLeader,
 )
 from fencepost.raft.ports import Answered, AttemptOutcome, AttemptStatus, Fence, Found
+from fencepost.resources.common.http_client import retry_after_ns
 from fencepost.resources.http.adapter import HttpEffect, HttpResource
-from fencepost.resources.http.answer import retry_after_ns
 
 from ..servers.cutting import way_to
 from ..servers.http_api import HttpApi, http_api, http_api_server

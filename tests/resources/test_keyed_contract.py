@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
-from fencepost.raft.effects.handlers import EffectContext, Permanent
+from fencepost.raft.handlers import EffectContext, Permanent
 from fencepost.raft.ports import Attempt, Guarantee, Resource
 from fencepost.resources.http.adapter import HttpEffect, HttpResource
 from fencepost.resources.python.adapter import PythonEffect, PythonResource

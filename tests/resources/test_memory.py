@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
 from fencepost.raft.core.errors import ResourceUnavailable, StaleLeader
-from fencepost.raft.effects.handlers import Permanent, Retryable
+from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.ports import Attempt, AttemptStatus, Guarantee
 
 from .subjects import attempt, token

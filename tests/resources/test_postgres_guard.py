@@ -12,8 +12,7 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
-from fencepost.raft.effects.modes import FenceMode, ModalResource, ModeReport
-from fencepost.raft.ports import AttemptStatus
+from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
 from fencepost.resources.postgres import connection as postgres_connection
 from fencepost.resources.postgres import guard as postgres_guard
 from fencepost.resources.postgres.adapter import Dedupe, PostgresBounds, PostgresResource

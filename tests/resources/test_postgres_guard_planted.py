@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.effects.modes import check_step
+from fencepost.resources.common.modes import check_step
 from fencepost.resources.postgres import adapter as postgres
 from fencepost.resources.postgres import connection as postgres_connection
 from fencepost.resources.postgres import guard as postgres_guard

@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
-from fencepost.raft.effects.handlers import EffectContext, Permanent, Retryable
+from fencepost.raft.handlers import EffectContext, Permanent, Retryable
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Guarantee
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, StaleLeader
-from fencepost.raft.effects.handlers import ClaimContext, EffectContext
+from fencepost.raft.handlers import ClaimContext, EffectContext
 from fencepost.raft.ports import Answered, Fence, Found, Guarantee
 from fencepost.resources.python import adapter as python
 from fencepost.resources.python.adapter import PythonEffect, PythonResource

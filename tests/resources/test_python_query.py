@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.effects.handlers import EffectContext
+from fencepost.raft.handlers import EffectContext
 from fencepost.raft.ports import Answered, AttemptOutcome, AttemptStatus, Found, Guarantee
 from fencepost.resources.python.adapter import HORIZON_NS, PythonEffect, PythonResource
 

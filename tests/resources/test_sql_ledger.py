@@ -9,13 +9,12 @@ from structlog.testing import capture_logs
 
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, WrongCluster
-from fencepost.raft.effects.modes import FenceMode
 from fencepost.raft.outbox.codec import Command
+from fencepost.raft.ports import FenceMode
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.common.server_url import is_malformed
+from fencepost.resources.postgres.settings import Settings
 from fencepost.resources.sqlite import connection as sqlite_connection
-from fencepost.runtime.config_resources import PostgresResourceConfiguration
-from fencepost.runtime.config_servers import address_of
 from fencepost.runtime.definitions import check_definitions
 
 from ..runtime.test_server_resources import configured
@@ -165,9 +164,9 @@ def test_check_config_judges_sql_as_the_node_does(tmp_path, kind, sql, problems)
     "password", ["hunter#2", "hunter/2", "hunter?2", "2@hunter", "[hunter]", "12/hunter", "12?hunter"]
 )
 def test_an_unencoded_password_is_explained_and_not_shown(password):
-    resource = PostgresResourceConfiguration(name="db", url_env="URL")
+    resource = Settings(name="db", url_env="URL")
     with pytest.raises(ConfigurationError, match="%23") as caught:
-        address_of(resource, {"URL": f"postgresql://shop:{password}@127.0.0.1:5432/shop"})
+        resource.address({"URL": f"postgresql://shop:{password}@127.0.0.1:5432/shop"})
     assert "hunter" not in "".join(traceback.format_exception(caught.value))
 
 

@@ -12,8 +12,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost.raft.core.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
-from fencepost.raft.effects.modes import FenceMode, ModalResource, ModeReport
-from fencepost.raft.ports import AttemptStatus
+from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
 from fencepost.resources.sqlite import connection as sqlite_connection
 from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
 from fencepost.resources.sqlite.guard import Guard

@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.modes import FenceMode
+from fencepost.raft.ports import FenceMode
 from fencepost.resources.common.http_client import HttpClient, _request
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.marks import Bearer, Marks, Stored

@@ -1,0 +1,31 @@
+"""A fence mode moves from off to observe to enforce, one step at a time and never back."""
+
+from ...raft.core.errors import ModeRefused
+from ...raft.ports import FenceMode, ModeReport
+
+
+def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, now_ns: int) -> bool:
+    """Whether there is anything to do. Raises :class:`ModeRefused`. To be called inside the atomic step."""
+    if wanted is found.mode:
+        return False
+    if wanted.rank < found.mode.rank:
+        raise ModeRefused(
+            f"resource {name!r} is in mode {found.mode}, and there is no way back to {wanted}",
+            next_step="nothing: whoever wrote without a token under enforce was refused and may rely on nothing else",
+        )
+    if wanted.rank > found.mode.rank + 1:
+        raise ModeRefused(
+            f"resource {name!r} is in mode {found.mode}: nobody knows yet who writes there without a token",
+            next_step=f"fencepost resource mode {name} observe",
+        )
+    # Not below 0: the write may have been stamped by a server whose clock is ahead of this one.
+    quiet_for_ns = max(now_ns - max(found.observed_ns, found.last_unfenced_ns), 0)
+    if wanted is FenceMode.ENFORCE and quiet_for_ns < quiet_ns:
+        what = "the last write without a token was" if found.last_unfenced_ns else "observed for only"
+        seconds = quiet_for_ns / 1e9
+        raise ModeRefused(
+            f"resource {name!r}: {what} {seconds:.0f} s{' ago' if found.last_unfenced_ns else ''}, and "
+            f"{quiet_ns / 1e9:.0f} s without one are asked for; {found.unfenced} were counted so far",
+            next_step="find who writes beside fencepost, or shorten --after if you know them",
+        )
+    return True

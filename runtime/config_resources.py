@@ -1,1 +1,0 @@
-from ..resources.common.shared_settings import VARIABLE as VARIABLE
