@@ -16,11 +16,11 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
-_OURS = os.path.realpath(Path(__file__).resolve().parents[2])
 _INSTALLED = tuple(
     {os.path.realpath(sysconfig.get_path(name)) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
 )
-_OUR_ROOMS = tuple(f"{_OURS}{os.sep}{room}{os.sep}" for room in ("raft", "storage", "transport", "cli", "jepsen"))
+# Resolved one by one, because in a source checkout the subpackages are symbolic links.
+_OURS = tuple(os.path.realpath(each) + os.sep for each in Path(__file__).parents[2].iterdir())
 
 
 class Ended(BaseException):
@@ -46,7 +46,7 @@ class Files:
         path = os.path.realpath(file)
         if any(path == each or path.startswith(each + os.sep) for each in self._besides):
             return True
-        return not path.startswith(_INSTALLED) and not path.startswith(_OUR_ROOMS)
+        return not path.startswith(_INSTALLED) and not (path + os.sep).startswith(_OURS)
 
 
 @cache

@@ -6,6 +6,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -77,3 +78,8 @@ def test_lines_of_the_library_are_no_steps_and_those_that_are_named_are() -> Non
     assert [Files([]).hold(each) for each in (own, library, ours, "<string>")] == [True, False, False, False]
     assert Files([Path(library)]).hold(library)
     assert Files([Path(library).parent]).hold(library)
+
+
+@pytest.mark.parametrize("module", ["resources.python.adapter", "runtime.config", "raft.ports", "testing"])
+def test_no_part_of_fencepost_counts_as_the_users_code(module: str) -> None:
+    assert not Files([]).hold(import_module(f"fencepost.{module}").__file__)
