@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.core.events import Effects, Event
+from ...raft.core.events import Effects, Event, Tick
 from ...raft.core.invariants import Summary, check, check_step
 from .observed import ObservedNode
 from .property import Property
@@ -17,5 +17,7 @@ class Core(Property):
         try:
             check_step(before, node.raft, event, effects)
             check(node.raft)
+            if type(event) is Tick and not node.raft.failed and node.raft.deadline() <= node.raft.now:
+                raise AssertionError("a tick did not advance the deadline, which is a busy loop")
         except AssertionError as error:
             raise self.broken(f"{node.name} in term {node.raft.current_term}: {error}") from error

@@ -3,13 +3,17 @@
 It is a matter of clocks and of memory, so it is not promised (``Raft.holds_lease``) where a voter has been
 restarted within an election timeout, where a node was told to campaign, by hand or by the old leader itself, or
 where clocks run at different rates: there, only as much of the lease as their drift leaves.
+The stricter lease that serves reads has no such exceptions.
 """
 
 from __future__ import annotations
 
+from copy import copy
+
 from ...raft.core.events import Campaign, Effects, Event, Role
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message, TimeoutNow
+from ...raft.core.read_index import lease_allows_reads
 from .ledger import Ledger
 from .observed import Leadership, ObservedNode
 from .property import DiskFate, Property
@@ -25,7 +29,6 @@ class Lease(Property):
         self._told: dict[int, str] = {}
         """By term: whom its leader has told to campaign."""
         self._may_lie_until_ns = 0
-        self._rate_changed_ns = 0
         self._timeout_ns = 0
 
     def started(self, node: ObservedNode) -> None:
@@ -50,14 +53,22 @@ class Lease(Property):
         self._may_lie_until_ns = self.ledger.now_ns + 2 * self._timeout_ns
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
+        deposed = [
+            other
+            for other in self.ledger.nodes.values()
+            if other.up and other.raft.role is Role.LEADER and other.raft.current_term < leadership.term
+        ]
+        for other in deposed:
+            raft = copy(other.raft)
+            raft.now = max(raft.now, other.node.clock.monotonic_ns())
+            if lease_allows_reads(raft):
+                raise self.broken(f"{node} begins to lead term {leadership.term} while {other} serves lease reads")
         if not node.raft.options.check_quorum or self.ledger.now_ns < self._may_lie_until_ns:
             return
         rates = [each.node.host.rate_ppm for each in self.ledger.nodes.values() if each.up]
         drift = max(rates) - min(rates)
-        for other in self.ledger.nodes.values():
+        for other in deposed:
             raft = other.raft
-            if not other.up or raft.role is not Role.LEADER or raft.current_term >= leadership.term:
-                continue
             if raft.current_term in self._told:
                 continue
             now = other.node.clock.monotonic_ns()

@@ -5,7 +5,7 @@ Whatever a client has been told is committed, so a read that sees all of that se
 
 from __future__ import annotations
 
-from ...raft.core.events import Effects, Event, Read, ReadReady
+from ...raft.core.events import Effects, Event, Read, ReadReady, Role
 from ...raft.core.invariants import Summary
 from ...raft.ports import Answer
 from ..sim.jobs import Invocation, Kind, Reply
@@ -21,8 +21,8 @@ class Reads(Property):
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._asked: dict[tuple[str, int, int], tuple[int, bool]] = {}
-        """By node, boot and request id: what was committed then, and whether the lease was to do."""
+        self._asked: dict[tuple[str, int, int], tuple[int, bool, int]] = {}
+        """By node, boot and request id: the commit index then, whether it is a lease read, and the newest led term."""
         self._invoked: dict[int, int] = {}
         """By request: what was committed when a client sent it."""
         self.confirmed = 0
@@ -31,8 +31,9 @@ class Reads(Property):
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
         if type(event) is Read:
             # What this very step commits was not committed when the read came.
+            newest_term = max(self.ledger.leaderships, default=0)
             for request_id in event.request_ids:
-                self._asked[node.name, node.boot, request_id] = (self.ledger.last_index, event.lease)
+                self._asked[node.name, node.boot, request_id] = (self.ledger.last_index, event.lease, newest_term)
         for answer in effects.reads:
             asked = self._asked.pop((node.name, node.boot, answer.request_id), None)
             if asked is None:
@@ -45,6 +46,16 @@ class Reads(Property):
                         f"{node}, term {node.raft.current_term}, lets read {answer.request_id} be answered at index "
                         f"{answer.read_index}, {how}; {asked[0]} was committed when it was asked for"
                     )
+                if node.raft.role is Role.LEADER and node.raft.current_term < asked[2]:
+                    raise self.broken(f"{node} confirms a read that began after term {asked[2]} had a leader")
+
+    def changed_role(self, node: ObservedNode, before: Summary) -> None:
+        raft = node.raft
+        kept = {each for read in raft.pending_reads for each in read.request_ids if raft.role is Role.LEADER}
+        kept |= {each for read in raft.forwarded_reads.values() for each in read.request_ids}
+        waiting = {request_id for name, _, request_id in self._asked if name == node.name}
+        if waiting != kept:
+            raise self.broken(f"{node} keeps the reads {sorted(kept)}, but {sorted(waiting)} are unanswered")
 
     def invoked(self, invocation: Invocation) -> None:
         job = invocation.job

@@ -46,6 +46,9 @@ class SnapshotEqualsReplay(Property):
         known = self._labels.setdefault(snapshot.last_index, snapshot)
         if known != snapshot:
             raise self.broken(f"{node} has {snapshot}, and elsewhere the snapshot of {known.last_index} is {known}")
+        entry = self.ledger.entry(snapshot.last_index)
+        if entry is not None and (entry.term, entry.time_ns) != (snapshot.last_term, snapshot.last_time_ns):
+            raise self.broken(f"{node} has {snapshot}, but the entry there is {entry}")
 
     def _compare(self, node: ObservedNode, index: int, what: str) -> None:
         wanted = self._reference.hash_at(index)

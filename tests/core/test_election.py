@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.entry import EntryKind, HardState
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import (
@@ -16,6 +15,7 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import SECOND, Options
 
+from .cluster import Cluster
 from .lone import FIVE, Lone, entries
 
 
@@ -227,7 +227,7 @@ def test_step_down_keeps_term_and_vote_and_the_next_term_is_a_new_one() -> None:
 
 def test_who_steps_down_lets_the_others_go_first() -> None:
     for seed in range(20):
-        world = World(seed=seed)
+        world = Cluster(seed=seed)
         leader = world.elect()
         world.step_down(leader)
         assert world.elect() != leader

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.cores.parts import SnapshotTimes
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import (
@@ -27,6 +25,7 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
+from .cluster import Cluster
 from .lone import THREE, Lone, entries, entry, label
 
 FIVE_FOUR = Configuration(("n1", "n4", "n5"))
@@ -381,9 +380,9 @@ QUICK = Options(
 )
 
 
-def behind_a_snapshot(times: SnapshotTimes) -> World:
+def behind_a_snapshot(chunk_ns: int = 0) -> Cluster:
     """n1 leads and has cut off its log; n3 has missed all of it and is back."""
-    world = World(seed=1, options=QUICK)
+    world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.isolate("n3")
     for number in range(30):
@@ -391,24 +390,24 @@ def behind_a_snapshot(times: SnapshotTimes) -> World:
         world.run_for(5 * MILLISECOND)
     world.run_for(TIMEOUT)
     assert world.raft("n1").log.first_index > world.raft("n3").log.last_index + 1
-    world.snapshot_times = times
+    world.sim.hosts["n3"].sync_extra_ns = chunk_ns
     world.heal()
     return world
 
 
 def test_a_follower_gets_a_snapshot_and_what_follows() -> None:
-    world = behind_a_snapshot(SnapshotTimes())
+    world = behind_a_snapshot()
     world.propose("n1", b"after")
     world.run_until(
-        lambda: world.nodes["n3"].applied_to == world.raft("n1").log.last_index, within=10 * TIMEOUT, what="n3 has all"
+        lambda: world.nodes["n3"].applied == world.raft("n1").log.last_index, within=10 * TIMEOUT, what="n3 has all"
     )
-    assert world.nodes["n3"].machine.digest == world.nodes["n1"].machine.digest
+    assert world.nodes["n3"].node.state_hash() == world.nodes["n1"].node.state_hash()
     assert world.raft("n3").snapshot == world.raft("n1").snapshot
 
 
 def test_s36_slow_snapshot_stops_no_heartbeats() -> None:
-    """Every part takes a third of a timeout; there are as many as the snapshot has bytes."""
-    world = behind_a_snapshot(SnapshotTimes(TIMEOUT // 3, TIMEOUT // 3))
+    """Every part takes two thirds of a timeout; there are as many as the snapshot has bytes."""
+    world = behind_a_snapshot(2 * TIMEOUT // 3)
     term = world.raft("n1").current_term
     heard = {"n2": world.now, "n3": world.now}
     gaps: list[int] = []
@@ -422,17 +421,17 @@ def test_s36_slow_snapshot_stops_no_heartbeats() -> None:
             offsets.append(message.offset)
 
     world.on_message = watch
-    world.run_until(lambda: world.nodes["n3"].applied_to > 20, within=60 * TIMEOUT, what="n3 has the snapshot")
+    world.run_until(lambda: world.nodes["n3"].applied > 20, within=200 * TIMEOUT, what="n3 has the snapshot")
     assert offsets == list(range(len(offsets)))
     assert len(offsets) > 10
     assert max(gaps) < 2 * QUICK.heartbeat_interval
     assert (world.leader(), world.raft("n1").current_term) == ("n1", term)
-    assert len(world.checks.leaders) == 1
+    assert len(world.sim.leaders) == 1
 
 
 def test_s36_snapshot_goes_on_where_it_was_cut() -> None:
     """A cut of two timeouts, and then another leader: no byte is sent twice but the one under way."""
-    world = behind_a_snapshot(SnapshotTimes(1 * MILLISECOND, 1 * MILLISECOND))
+    world = behind_a_snapshot()
     offsets: list[int] = []
     world.on_message = lambda source, to, message: (
         offsets.append(message.offset) if isinstance(message, InstallSnapshot) else None
@@ -441,7 +440,7 @@ def test_s36_snapshot_goes_on_where_it_was_cut() -> None:
     world.cut("n1", "n3")
     world.run_for(TIMEOUT // 2)
     world.heal()
-    world.run_until(lambda: world.nodes["n3"].applied_to > 20, within=20 * TIMEOUT, what="n3 has the snapshot")
+    world.run_until(lambda: world.nodes["n3"].applied > 20, within=20 * TIMEOUT, what="n3 has the snapshot")
     size = world.raft("n3").snapshot
     assert size is not None
     assert sorted(set(offsets)) == list(range(size.size_bytes))
@@ -450,8 +449,7 @@ def test_s36_snapshot_goes_on_where_it_was_cut() -> None:
 
 def test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent() -> None:
     """Two are kept. A third would take the one that is being sent away, again and again."""
-    world = World(seed=1, options=QUICK)
-    world.snapshots_kept = (2, 2)
+    world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.isolate("n3")
 
@@ -462,19 +460,18 @@ def test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_
 
     write()
     world.run_for(4 * TIMEOUT)
-    world.snapshot_times = SnapshotTimes(1 * MILLISECOND, 4 * MILLISECOND)
     world.heal()
-    world.run_until(lambda: world.installed == 1, within=10 * TIMEOUT, what="n3 has a snapshot")
+    world.run_until(lambda: world.snapshots_installed == 1, within=10 * TIMEOUT, what="n3 has a snapshot")
     world.run_for(2 * TIMEOUT)
-    assert world.raft("n1").log.last_index - world.nodes["n3"].applied_to < 20
-    assert world.installed == 1
-    taken = world.taken
+    assert world.raft("n1").log.last_index - world.nodes["n3"].applied < 20
+    assert world.snapshots_installed == 1
+    taken = world.snapshots_taken
     world.run_for(2 * TIMEOUT)
-    assert world.taken > taken + 3  # And they go on.
+    assert world.snapshots_taken > taken + 3  # And they go on.
 
 
 def test_s15_exactly_one_snapshot_is_sent() -> None:
-    world = behind_a_snapshot(SnapshotTimes())
+    world = behind_a_snapshot()
     sent: set[tuple[str, Snapshot]] = set()
     installed: list[Message] = []
 

@@ -6,8 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.cores.parts import Violation
-from fencepost.jepsen.cores.world import World
+from fencepost.jepsen.sim.violation import Violation
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import (
@@ -39,6 +38,7 @@ from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.step import Raft
 from fencepost.raft.core.waiting import Incoming, PendingRead, Transfer
 
+from .cluster import Cluster
 from .lone import THREE, Lone, entries, entry, label
 
 
@@ -288,18 +288,11 @@ def test_leader_may_not_commit_what_too_few_hold_or_what_is_not_of_its_term() ->
 
 
 def test_a_violation_tells_the_seed_and_the_events() -> None:
-    world = World(seed=42)
+    world = Cluster(seed=42)
     world.elect()
-    with pytest.raises(Violation, match=r"seed 42, [\d.]+ ms, step \d+: not within 1000 ms: never") as caught:
+    with pytest.raises(Violation, match=r"seed 42, at [\d.]+ ms: .*never") as caught:
         world.run_until(lambda: False, within=SECOND, what="never")
     assert "AppendEntries(" in str(caught.value)
-
-
-def test_a_storm_of_messages_is_a_violation() -> None:
-    world = World(seed=1)
-    world.steps_max = 10
-    with pytest.raises(Violation, match="more steps than a sound world takes"):
-        world.elect()
 
 
 def test_leader_that_is_deposed_by_a_message_commits_as_the_follower_that_it_is_then() -> None:

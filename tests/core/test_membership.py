@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.configuration import (
     Change,
     ChangeKind,
@@ -27,6 +26,7 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.core.progress import ProgressState
 
+from .cluster import Cluster
 from .lone import FIVE, THREE, Lone, entries, label
 
 VOTER, LEARNER, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE
@@ -345,7 +345,7 @@ def test_a_removed_leader_tells_nobody_but_the_target_of_a_transfer_to_campaign(
 
 
 def test_after_a_leader_is_removed_nobody_waits_for_a_timeout() -> None:
-    world = World(FOUR)
+    world = Cluster(FOUR)
     world.elect("n1")
     world.change("n1", Change(REMOVE, "n1"))
     world.run_until(lambda: world.raft("n1").role is not Role.LEADER, within=SECOND, what="n1 steps down")
@@ -546,3 +546,14 @@ def test_all_five_of_five_are_peers_of_a_joint_configuration() -> None:
     lone = Lone(configuration=joint, term=1)
     assert lone.raft.voting_peers == ["n2", "n3", "n4"]
     assert ("n1", *lone.raft.peers) == FIVE
+
+
+def test_an_earlier_commit_does_not_end_a_joint_configuration() -> None:
+    world = Cluster(FOUR)
+    world.elect("n1")
+    earlier = world.propose("n1", b"x").first_index
+    world.run_until(lambda: world.raft("n2").log.last_index == earlier, within=SECOND, what="n2 has the entry")
+    world.change("n1", Change(REMOVE, "n4"), transition=Transition.IMPLICIT, unchecked=True)
+    leader = world.raft("n1")
+    world.run_until(lambda: leader.commit_index >= earlier, within=SECOND, what="the entry is committed")
+    assert (leader.commit_index, leader.configuration.is_joint) == (earlier, True)

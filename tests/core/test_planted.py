@@ -1,11 +1,4 @@
-"""Faults that others have made, planted one at a time: the tests must see every one of them.
-
-What finds a fault is named beside it: a scenario, or the random world within ``ROUNDS`` runs of each
-profile that has neither snapshots nor changes (``test_planted_changes`` has the others). The world then
-goes without the invariants of the single core, so that each of these faults is seen by its consequences:
-two leaders, lost entries, words that no disk backs. A fault that the world no longer finds means that it
-has become too tame.
-"""
+"""Known Raft bugs, each with the test that must find it. Those found by random runs are in jepsen/proof/mutants."""
 
 from __future__ import annotations
 
@@ -15,8 +8,6 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from fencepost.jepsen.cores.chaos import run
-from fencepost.jepsen.cores.profiles import PROFILES
 from fencepost.raft.core import answers, append_entries, commitment, election, leading, quorum, replication
 from fencepost.raft.core.log import RaftLog
 from fencepost.raft.core.options import SECOND
@@ -27,20 +18,13 @@ from fencepost.raft.core.step import Raft
 from . import test_append_entries, test_authority, test_election, test_log, test_replication, test_scenarios
 from .planting import planted
 
-ROUNDS = 3
-PROFILES_LOG = 9
-"""So many of the profiles, the first ones, are about elections and logs alone."""
-
-WORLD = None
-"""Found by the random world; everything else is found by the test named."""
-
 
 class Fault(NamedTuple):
     name: str
     function: Callable[..., Any]
     line: str
     fault: str
-    found_by: Callable[[], None] | None
+    found_by: Callable[[], None]
 
 
 FAULTS = (
@@ -74,40 +58,11 @@ FAULTS = (
         test_scenarios.test_s06_votes_are_counted_by_voter_term_and_phase,
     ),
     Fault(
-        "a majority is half of the voters",
-        quorum.majority_vote,
-        "granted >= quorum",
-        "granted >= len(voters) // 2",
-        WORLD,
-    ),
-    Fault(
-        "vote not saved before the reply (S05)",
-        election.handle_request_vote,
-        "            state.save_hard_state()\n",
-        "",
-        WORLD,
-    ),
-    Fault("a node votes twice in a term", election.handle_request_vote, "state.voted_for not in", "'' not in", WORLD),
-    Fault(
-        "nothing waits for term and vote (S05)",
-        RaftState.sendable_after,
-        "after = max(after, self.hard_state_sequence)",
-        "pass",
-        WORLD,
-    ),
-    Fault(
         "own vote counts before it is durable (S05)",
         election.campaign,
         "state.votes = {}",
         "state.votes = {state.node_id: True}",
         test_election.test_own_vote_counts_only_once_it_is_durable,
-    ),
-    Fault(
-        "the log of a candidate is not compared",
-        election._vote_refusal,
-        "if not state.log.is_up_to_date(last_log_index, last_log_term):",
-        "if False:",
-        WORLD,
     ),
     Fault(
         "logs are compared by length before term",
@@ -131,13 +86,6 @@ FAULTS = (
         test_scenarios.test_s30_follower_refuses_votes_as_long_as_its_leader_may_count_on_it,
     ),
     Fault(
-        "the vote is cleared in the same term",
-        RaftState.become_follower,
-        "if term > self.current_term:",
-        "if term >= self.current_term:",
-        WORLD,
-    ),
-    Fault(
         "terms begin at the saved one whatever the log says (S03)",
         RaftState.__init__,
         "max(hard_state.term, self.log.last_term)",
@@ -146,60 +94,18 @@ FAULTS = (
     ),
     # -- the follower
     Fault(
-        "every append truncates (S17)",
-        append_entries._count_known,
-        "return known",
-        "return 0",
-        WORLD,
-    ),
-    Fault(
-        "a conflict is overwritten but its tail stays (S17)",
-        append_entries.handle_append_entries,
-        "if first <= log.last_index:",
-        "if False:",
-        WORLD,
-    ),
-    Fault(
-        "the previous entry is not compared",
-        append_entries.handle_append_entries,
-        "and not log.matches(message.prev_log_index, message.prev_log_term)",
-        "and message.prev_log_index > log.last_index",
-        WORLD,
-    ),
-    Fault(
-        "a follower's commit index is not capped (S16)",
-        append_entries.handle_append_entries,
-        "min(message.leader_commit, last_new_index)",
-        "min(message.leader_commit, log.last_index)",
-        WORLD,
-    ),
-    Fault(
-        "an append is acknowledged before its write (S05, S13)",
-        append_entries.handle_append_entries,
-        "after = state.write_sequence",
-        "pass",
-        WORLD,
-    ),
-    Fault(
-        "a heartbeat's answer claims what is not durable (S13)",
-        append_entries.handle_append_entries,
-        "min(last_new_index, state.durable_index)",
-        "last_new_index",
-        WORLD,
-    ),
-    Fault(
         "the completion of an overwritten write counts (S18)",
         RaftState.truncate_from,
         "write.last_index = min(write.last_index, index - 1)",
         "pass",
-        WORLD,
+        test_scenarios.test_s18_completion_of_an_overwritten_write_says_nothing_about_its_replacement,
     ),
     Fault(
         "durable is not taken back by a truncation (S18)",
         RaftState.truncate_from,
         "    self.durable_index = min(self.durable_index, index - 1)\n",
         "",
-        WORLD,
+        test_scenarios.test_s17_conflict_removes_the_entry_and_everything_after_it,
     ),
     Fault(
         "an old leader is listened to",
@@ -223,42 +129,13 @@ FAULTS = (
         "state.log.last_index",
         test_scenarios.test_s13_leaders_own_copy_counts_only_when_durable,
     ),
-    Fault(
-        "applied before durable",
-        commitment.report_apply,
-        "min(state.commit_index, state.durable_index)",
-        "state.commit_index",
-        WORLD,
-    ),
-    Fault(
-        "one copy fewer is enough",
-        quorum.majority_value,
-        "reached[len(voters) // 2]",
-        "reached[len(voters) // 2 - 1]",
-        WORLD,
-    ),
     # -- the leader
-    Fault(
-        "refusals do not move the probe back",
-        Progress.refused,
-        "self.next_index = max(min(rejected, may_match + 1), self.match_index + 1)",
-        "pass",
-        WORLD,
-    ),
-    Fault(
-        "a probe that is lost is never repeated",
-        leading.leader_tick,
-        "                progress.probe_sent = True\n                send_heartbeat(state, peer, progress)\n",
-        "                progress.probe_sent or send_heartbeat(state, peer, progress)\n"
-        "                progress.probe_sent = True\n",
-        WORLD,
-    ),
     Fault(
         "a full window is never freed",
         Progress.acknowledged,
         "self.in_flight_bytes -= in_flight.popleft()[1]",
         "break",
-        WORLD,
+        test_replication.test_pipeline_runs_ahead_to_its_window_and_no_further,
     ),
     Fault(
         "a broken link starts every probe again at the beginning",
@@ -323,31 +200,19 @@ FAULTS = (
 )
 
 
-def find_in_the_world() -> None:
-    for round_ in range(ROUNDS):
-        for place in range(PROFILES_LOG):
-            run(place + round_ * len(PROFILES), check_nodes=False)
-
-
 @pytest.mark.parametrize("fault", FAULTS, ids=[fault.name for fault in FAULTS])
 def test_planted_fault_is_found(fault: Fault) -> None:
-    search = fault.found_by or find_in_the_world
     with (
         planted(fault.function, fault.line, fault.fault),
         pytest.raises((AssertionError, IndexError)),
     ):
-        search()
+        fault.found_by()
 
 
 def test_without_a_fault_nothing_is_found() -> None:
     """The other half: every search above passes on the core as it is."""
-    for search in {fault.found_by for fault in FAULTS if fault.found_by is not None}:
+    for search in {fault.found_by for fault in FAULTS}:
         search()
-
-
-def test_the_first_profiles_are_those_without_snapshots_and_changes() -> None:
-    quiet = [profile for profile in PROFILES if not (profile.asks or profile.reads or profile.options.snapshot_entries)]
-    assert tuple(quiet) == PROFILES[:PROFILES_LOG]
 
 
 def test_planting_is_undone_and_refuses_a_line_that_is_not_there() -> None:

@@ -1,17 +1,11 @@
-"""Faults planted in what changes a cluster: members, transfers, reads, snapshots, authority.
-
-As in ``test_planted``; the random world is searched by profile, ``SEEDS`` seeds of it.
-"""
+"""Faults planted in what changes a cluster: members, transfers, reads, snapshots, authority."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 
 import pytest
 
-from fencepost.jepsen.cores.chaos import run
-from fencepost.jepsen.cores.profiles import PROFILES
 from fencepost.raft.core import (
     answers,
     configuration,
@@ -46,24 +40,6 @@ from . import (
 from .planting import planted
 from .test_planted import Fault
 
-SEEDS = 10
-
-
-def find_in(profile: str) -> None:
-    place = [known.name for known in PROFILES].index(profile)
-    for round_ in range(SEEDS):
-        run(place + round_ * len(PROFILES), check_nodes=False)
-
-
-def world(profile: str) -> Callable[[], None]:
-    return partial(find_in, profile)
-
-
-MEMBERS, FREEZES = world("members"), world("members that freeze")
-TRANSFERS, SNAPSHOTS = world("transfers"), world("snapshots")
-READS, LEASES = world("reads without check-quorum"), world("leases")
-NEW_MEMBERS = world("snapshots for new members")
-
 FAULTS = (
     # -- configurations and their quorums
     Fault(
@@ -71,7 +47,7 @@ FAULTS = (
         quorum.vote_result,
         "if other is not VoteResult.WON:",
         "if False:",
-        NEW_MEMBERS,
+        test_membership.test_votes_are_counted_in_both_halves_of_a_joint_configuration,
     ),
     Fault(
         "what is joint is committed by the new half alone (S24)",
@@ -99,23 +75,9 @@ FAULTS = (
         membership._refuse_retired,
         "if node_id in before.retired and",
         "if False and",
-        MEMBERS,
+        test_membership.test_an_id_that_was_removed_never_comes_back,
     ),
     # -- when members change
-    Fault(
-        "members change before the term has begun (S23)",
-        membership._why_not_now,
-        "if state.commit_index < state.term_start_index:",
-        "if False:",
-        FREEZES,
-    ),
-    Fault(
-        "two changes at once (S23)",
-        membership._why_not_now,
-        "if state.configuration_index > state.commit_index:",
-        "if False:",
-        MEMBERS,
-    ),
     Fault(
         "a configuration stays in force though it is overwritten (S25)",
         RaftState.truncate_from,
@@ -135,14 +97,14 @@ FAULTS = (
         membership.configuration_committed,
         "configuration.auto_leave and",
         "False and",
-        FREEZES,
+        test_membership.test_a_joint_configuration_is_left_as_soon_as_it_is_committed_by_both,
     ),
     Fault(
         "a joint configuration is left before it is committed (S24)",
         membership.configuration_committed,
         "state.configuration_index > state.commit_index or",
         "",
-        MEMBERS,
+        test_membership.test_an_earlier_commit_does_not_end_a_joint_configuration,
     ),
     Fault(
         "a removed leader leads on",
@@ -271,13 +233,6 @@ FAULTS = (
         partial(test_transfer.test_s08_transfer_under_steady_writes, 0),
     ),
     Fault(
-        "a transfer is never given up",
-        transfer.drive_transfer,
-        "if state.now >= transfer.deadline:",
-        "if False:",
-        TRANSFERS,
-    ),
-    Fault(
         "a transfer outlives its term",
         RaftState.become_follower,
         "    self.transfer = None\n",
@@ -290,7 +245,7 @@ FAULTS = (
         read_index.confirm_reads,
         "while pending and pending[0].begun_at <= contact:",
         "while pending and contact:",
-        READS,
+        test_read_index.test_a_read_waits_for_a_quorum_that_was_asked_after_it_began,
     ),
     Fault(
         "a read does not wait for the term to begin (S29)",
@@ -311,28 +266,28 @@ FAULTS = (
         read_index.drop_reads,
         "if state.role is not Role.LEADER:",
         "if False:",
-        READS,
+        test_read_index.test_a_node_without_a_leader_refuses_and_a_leader_that_gives_up_does_too,
     ),
     Fault(
         "a round that was lost is not made up for",
         read_index.handle_read_index_response,
         "state.forwarded_reads.pop(message.batch, None)",
         "None",
-        READS,
+        test_read_index.test_a_follower_asks_its_leader_and_answers_itself,
     ),
     Fault(
         "a lease before the term has begun (S29)",
         read_index.lease_allows_reads,
         "and state.commit_index >= state.term_start_index",
         "",
-        LEASES,
+        test_read_index.test_s29_no_lease_before_the_no_op_is_committed,
     ),
     Fault(
         "a lease twice as long",
         read_index.lease_allows_reads,
         "< state.options.at_the_fastest(state.lease_bound())",
         "< 2 * state.options.at_the_fastest(state.lease_bound())",
-        LEASES,
+        test_read_index.test_a_lease_answers_at_once_as_long_as_clocks_allow,
     ),
     Fault(
         "a lease in spite of a transfer",
@@ -392,14 +347,14 @@ FAULTS = (
         snapshot.want_snapshot,
         "label_at(state, applied)",
         "label_at(state, state.log.last_index)",
-        SNAPSHOTS,
+        test_snapshots.test_s19_label_is_that_of_the_applied_index_and_not_of_a_later_one,
     ),
     Fault(
         "a label with members of later (S19)",
         snapshot.label_at,
         "state.configuration_at(index)",
         "state._configurations[-1]",
-        NEW_MEMBERS,
+        test_snapshots.test_s19_label_is_that_of_the_applied_index_and_not_of_a_later_one,
     ),
     Fault(
         "a label with no members",
@@ -448,7 +403,7 @@ FAULTS = (
         install_snapshot.send_chunk,
         "and state.now - progress.chunk_sent_at < state.options.chunk_timeout",
         "",
-        SNAPSHOTS,
+        test_send_snapshot.test_a_part_that_is_not_answered_is_sent_again_by_a_heartbeat,
     ),
     Fault(
         "a snapshot that is damaged is waited for",
@@ -580,7 +535,6 @@ FAULTS = (
 
 @pytest.mark.parametrize("fault", FAULTS, ids=[fault.name for fault in FAULTS])
 def test_planted_fault_is_found(fault: Fault) -> None:
-    assert fault.found_by is not None
     with (
         planted(fault.function, fault.line, fault.fault),
         pytest.raises((AssertionError, IndexError, pytest.fail.Exception)),
@@ -589,7 +543,5 @@ def test_planted_fault_is_found(fault: Fault) -> None:
 
 
 def test_without_a_fault_nothing_is_found() -> None:
-    """The other half for the named tests; the worlds are run elsewhere."""
     for search in {fault.found_by for fault in FAULTS}:
-        if search is not None and getattr(search, "func", None) is not find_in:
-            search()
+        search()

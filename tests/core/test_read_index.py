@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.events import Accepted, ReadReady, ReadRefused, Role
 from fencepost.raft.core.messages import (
@@ -18,6 +17,7 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
+from .cluster import Cluster
 from .lone import FIVE, THREE, Lone, entries
 
 LEASES = Options(lease_reads=True, clock_drift_ppm=100_000)
@@ -166,24 +166,24 @@ def test_s29_no_lease_before_the_no_op_is_committed() -> None:
 
 
 def test_s30_cut_off_leader_answers_no_read() -> None:
-    world = World(FIVE, seed=1, options=QUICK)
+    world = Cluster(FIVE, seed=1, options=QUICK)
     world.elect("n1")
     world.run_for(TIMEOUT)
     world.partition(("n1", "n2"), ("n3", "n4", "n5"))
-    old = [world.read("n1"), world.read("n2")]
+    world.read("n1")
+    world.read("n2")
     world.run_until(lambda: world.leader() in ("n3", "n4", "n5"), within=10 * TIMEOUT, what="the majority elects")
     leader = world.leader()
     assert leader is not None
     outcome = world.propose(leader, b"x=2")
     assert isinstance(outcome, Accepted)
     world.run_until(lambda: world.raft(leader).commit_index >= outcome.first_index, within=TIMEOUT, what="x is 2")
-    late = world.read("n1")
+    world.read("n1")
     world.run_for(10 * TIMEOUT)
-    assert not {*old, late} & set(world.reads.asked)
-    assert (world.reads.ready, world.reads.refused) == (0, 3)
+    assert (world.reads_ready, world.reads_refused) == (0, 3)
     world.read(leader)
     world.run_for(TIMEOUT)
-    assert world.reads.ready == 1
+    assert world.reads_ready == 1
 
 
 @pytest.mark.parametrize("how", ["higher term", "step down", "no quorum", "own disk stalls", "storage fails"])
@@ -420,7 +420,7 @@ def test_a_lease_is_not_broken_by_a_campaign_that_somebody_asks_for() -> None:
         lease_reads=True,
     )
     for seed in range(5):
-        world = World(seed=seed, options=options)
+        world = Cluster(seed=seed, options=options)
         world.run_for(2 * TIMEOUT)
         world.elect("" if world.leader() else "n1")
         leader = world.leader()

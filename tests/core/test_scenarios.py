@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.raft.core.errors import CommittedConflict
-from fencepost.raft.core.events import Accepted, Propose, Role
+from fencepost.raft.core.events import Accepted, Propose, Role, StorageFailed
 from fencepost.raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -19,6 +18,7 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
+from .cluster import Cluster
 from .lone import FIVE, Lone, entries, entry
 
 TIMEOUT = 150 * MILLISECOND
@@ -30,17 +30,17 @@ QUICK = Options(
 )
 
 
-def cluster(*names: str, seed: int = 1) -> World:
-    return World(names or ("n1", "n2", "n3"), seed=seed, options=QUICK)
+def cluster(*names: str, seed: int = 1) -> Cluster:
+    return Cluster(names or ("n1", "n2", "n3"), seed=seed, options=QUICK)
 
 
-def log_of(world: World, name: str) -> list[bytes]:
+def log_of(world: Cluster, name: str) -> list[bytes]:
     """Payloads of the embedder's entries in a node's log."""
     raft = world.raft(name)
     return [item.data for item in raft.log.slice(1, raft.log.last_index) if item.kind == EntryKind.EMBEDDED]
 
 
-def write_to(world: World, name: str, *data: bytes) -> int:
+def write_to(world: Cluster, name: str, *data: bytes) -> int:
     """Propose and wait until the leader has committed it; the last index."""
     outcome = world.propose(name, *data)
     assert isinstance(outcome, Accepted)
@@ -236,20 +236,20 @@ def test_s07_leader_with_a_hung_disk_is_replaced() -> None:
     world = cluster()
     world.elect("n1")
     write_to(world, "n1", b"before")
-    world.stick("n1")
+    world.sim.hang_syncs("n1")
     stuck = world.propose("n1", b"unknown")
     assert isinstance(stuck, Accepted)
     world.run_until(lambda: world.leader() not in (None, "n1"), within=5 * TIMEOUT, what="another node leads")
     leader = world.leader()
     assert leader is not None
     assert world.raft("n1").role is Role.FOLLOWER
-    assert not world.raft("n1").holds_lease(world.now + world.nodes["n1"].clock_offset)
+    assert not world.raft("n1").holds_lease(world.clock("n1"))
     write_to(world, leader, b"after")
     # n1 never applied what it could not recover, and campaigns no more.
-    assert world.nodes["n1"].applied_to < stuck.first_index
+    assert world.nodes["n1"].applied < stuck.first_index
     world.run_for(20 * TIMEOUT)
     assert world.leader() == leader
-    world.unstick("n1")
+    world.sim.syncs_go_on("n1")
     world.run_for(5 * TIMEOUT)
     assert log_of(world, "n1") == log_of(world, leader)
 
@@ -257,13 +257,13 @@ def test_s07_leader_with_a_hung_disk_is_replaced() -> None:
 def test_s07_short_stall_causes_no_election() -> None:
     world = cluster()
     world.elect("n1")
-    world.stick("n1")
+    world.sim.hang_syncs("n1")
     assert isinstance(world.propose("n1", b"x"), Accepted)
     world.run_for(3 * TIMEOUT // 10)
-    world.unstick("n1")
+    world.sim.syncs_go_on("n1")
     world.run_for(5 * TIMEOUT)
     assert (world.leader(), world.raft("n1").current_term) == ("n1", 1)
-    assert world.nodes["n1"].applied_to == 2
+    assert world.nodes["n1"].applied == 2
 
 
 # -- S12 ------------------------------------------------------------------------------------------
@@ -290,16 +290,17 @@ def test_s12_first_storage_failure_is_final() -> None:
 def test_s12_failed_leader_is_replaced_and_its_file_decides() -> None:
     world = cluster()
     world.elect("n1")
-    world.stick("n1")
+    world.sim.hang_syncs("n1")
     assert isinstance(world.propose("n1", b"x"), Accepted)
     world.run_for(MILLISECOND // 2)  # Before the entry has reached anybody.
-    world.fail_storage("n1")
+    world.step("n1", StorageFailed)
     world.isolate("n1")
     leader = world.elect()
     assert leader != "n1"
     write_to(world, leader, b"y")
     world.crash("n1")
     world.heal()
+    world.sim.syncs_go_on("n1")
     world.start("n1")
     world.run_for(5 * TIMEOUT)
     assert [log_of(world, name) for name in world.nodes] == [[b"y"]] * 3
@@ -458,7 +459,7 @@ def test_s22_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
 def test_s30_leader_without_a_quorum_gives_up_and_falls_silent() -> None:
     world = cluster("n1", "n2", "n3", "n4", "n5")
     world.elect("n1")
-    clock = world.nodes["n1"].clock_offset
+    clock = world.clock("n1") - world.now
     assert world.raft("n1").holds_lease(world.now + clock)
     world.partition(("n1", "n2"), ("n3", "n4", "n5"))
     cut_at = world.now
@@ -545,7 +546,7 @@ def test_s31_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
     world.heal()
     world.run_for(5 * TIMEOUT)
     assert [log_of(world, name) for name in world.nodes] == [[b"X"]] * 3  # Once, everywhere.
-    assert world.nodes["n1"].applied_to == world.nodes["n2"].applied_to > outcome.first_index
+    assert world.nodes["n1"].applied == world.nodes["n2"].applied > outcome.first_index
 
 
 # -- S46 ------------------------------------------------------------------------------------------

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import Accepted, Refused, Role, Transition
 from fencepost.raft.core.messages import PreVoteResponse, RequestVote, RequestVoteResponse
 from fencepost.raft.core.options import MILLISECOND, Options
 
+from .cluster import Cluster
 from .lone import FIVE, THREE, Lone, entries
 
 VOTER, LEARNER, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE
@@ -27,11 +27,11 @@ QUICK = Options(
 )
 
 
-def cluster(*names: str, seed: int = 1) -> World:
-    return World(names or THREE, seed=seed, options=QUICK)
+def cluster(*names: str, seed: int = 1) -> Cluster:
+    return Cluster(names or THREE, seed=seed, options=QUICK)
 
 
-def commit(world: World, leader: str, outcome: Accepted | Refused) -> int:
+def commit(world: Cluster, leader: str, outcome: Accepted | Refused) -> int:
     """Wait until the leader has committed what it took; its index."""
     assert isinstance(outcome, Accepted), outcome
     index = outcome.first_index
@@ -92,7 +92,7 @@ def test_s02_removed_node_that_hears_of_it_stops_by_itself() -> None:
 
 
 def test_s23_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
-    world = World(("n1", "n2", "n3", "n4"), seed=3, options=QUICK)
+    world = Cluster(("n1", "n2", "n3", "n4"), seed=3, options=QUICK)
     world.add("n5")
     world.elect("n1")
     world.run_for(TIMEOUT)
@@ -100,8 +100,7 @@ def test_s23_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
         world.cut(name, "n1")
         world.cut("n1", name)
     assert isinstance(world.change("n1", Change(VOTER, "n5"), unchecked=True), Accepted)
-    world.run_for(50 * MILLISECOND)
-    assert world.raft("n5").configuration.voters == FIVE
+    world.run_until(lambda: world.raft("n5").configuration.voters == FIVE, within=TIMEOUT, what="n5 has the change")
     # Another one leads the rest, and is asked before its no-op is committed.
     world.run_until(lambda: world.leader() not in (None, "n1"), within=10 * TIMEOUT, what="another leads")
     second = world.leader()
@@ -140,7 +139,7 @@ OLD, NEW = THREE, ("n1", "n4", "n5")
 REPLACE = (Change(REMOVE, "n2"), Change(REMOVE, "n3"), Change(VOTER, "n4"), Change(VOTER, "n5"))
 
 
-def replacing() -> World:
+def replacing() -> Cluster:
     """{1,2,3} is asked to become {1,4,5}; nothing has been sent yet."""
     world = cluster(*OLD, seed=2)
     for name in ("n4", "n5"):
@@ -154,7 +153,7 @@ def replacing() -> World:
     return world
 
 
-def is_settled(world: World) -> bool:
+def is_settled(world: Cluster) -> bool:
     """Somebody leads who has committed in its term and knows of no unfinished change."""
     leader = world.leader()
     if leader is None or world.raft(leader).commit_index < world.raft(leader).term_start_index:
@@ -163,7 +162,7 @@ def is_settled(world: World) -> bool:
     return configuration == world.raft(leader).configuration and not configuration.is_joint
 
 
-def settle(world: World, what: str) -> None:
+def settle(world: Cluster, what: str) -> None:
     world.run_until(lambda: is_settled(world), within=15 * TIMEOUT, what=what)
 
 
@@ -174,41 +173,42 @@ def steps_of_a_replacement() -> int:
     return world.steps - first
 
 
-STEPS = steps_of_a_replacement()
 """So many events there are from the change to its end, and at each of them the leader may go."""
 
 
-def kill(world: World) -> None:
+def kill(world: Cluster) -> None:
     leader = world.leader()
     assert leader is not None
     world.crash(leader)
     world.after(3 * TIMEOUT, lambda: world.start(leader))
 
 
-def depose(world: World) -> None:
+def depose(world: Cluster) -> None:
     leader = world.leader()
     assert leader is not None
     world.step_down(leader)
 
 
-def cut_off(world: World) -> None:
+def cut_off(world: Cluster) -> None:
     leader = world.leader()
     assert leader is not None
     world.isolate(leader)
     world.after(3 * TIMEOUT, world.heal)
 
 
-@pytest.mark.parametrize("trouble", [kill, depose, cut_off])
-def test_s24_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Callable[[World], None]) -> None:
+@pytest.mark.parametrize(
+    "trouble", [kill, *(pytest.param(each, marks=pytest.mark.endure) for each in (depose, cut_off))]
+)
+def test_s24_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Callable[[Cluster], None]) -> None:
     """At every step of the change. The world sees to it that both majorities have the joint entry on their
     disks before it counts, and that there is one change at a time."""
-    assert STEPS > 20
+    steps = steps_of_a_replacement()
+    assert steps > 20
     ends = []
-    for step in range(STEPS):
+    for step in range(steps):
         world = replacing()
         until = world.steps + step
-        while world.steps < until:
-            world.next()
+        world.run_until(lambda: world.steps >= until, within=TIMEOUT, what=f"step {step}")  # noqa: B023
         trouble(world)
         world.run_for(4 * TIMEOUT)
         settle(world, f"no change is under way, from step {step}")
@@ -218,13 +218,13 @@ def test_s24_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble
         if ends[-1] == OLD:  # The leader took it with it: whoever asked for it asks again.
             commit(world, leader, world.change(leader, *REPLACE, unchecked=True))
             settle(world, f"the second attempt, from step {step}")
-        history = [configuration for _, configuration in world.checks.members.history[2:]]
+        history = world.configurations()[2:]
         assert [configuration.is_joint for configuration in history] == [True, False]
         assert history[-1].voters == NEW
     # From some step on the joint configuration is there for good; before that it is lost if what was
     # sent does not arrive.
     assert ends == sorted(ends)
-    assert (OLD in ends) is (trouble is cut_off)
+    assert (OLD in ends) is (trouble is not depose)
 
 
 def test_s24_joint_entry_is_committed_by_both_majorities_only() -> None:
@@ -252,7 +252,7 @@ def test_s24_second_exit_is_refused_with_an_answer() -> None:
     refused = world.change("n1")
     assert refused == Refused("CHANGE_REFUSED", "n1", "there is no joint configuration to leave")
     world.run_for(5 * TIMEOUT)
-    assert len(world.checks.members.history) == 2
+    assert len(world.configurations()) == 2
 
 
 # -- S25 ------------------------------------------------------------------------------------------------
@@ -291,7 +291,7 @@ def test_s25_cluster_goes_on_after_a_restart_between_appending_and_committing() 
     four = ("n1", "n2", "n3", "n4")
     assert [world.raft(name).configuration.voters for name in ("n1", "n2", "n3")] == [four] * 3
     world.elect()
-    assert [configuration.voters for _, configuration in world.checks.members.history] == [four]
+    assert [configuration.voters for configuration in world.configurations()] == [four]
 
 
 # -- S26 ------------------------------------------------------------------------------------------------
@@ -340,7 +340,7 @@ def test_s28_voter_that_never_starts_costs_no_quorum() -> None:
 
 
 def test_s28_learner_that_lags_is_promoted_once_it_has_caught_up() -> None:
-    world = World(THREE, seed=1, options=replace(QUICK, promotion_lag_max=3, append_bytes_max=1, in_flight_max=1))
+    world = Cluster(THREE, seed=1, options=replace(QUICK, promotion_lag_max=3, append_bytes_max=1, in_flight_max=1))
     world.elect("n1")
     for number in range(20):
         commit(world, "n1", world.propose("n1", b"%d" % number))

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.cores.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted, Propose, Refused, Role, TransferBegun, TransferEnded
 from fencepost.raft.core.messages import Message, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
+from .cluster import Cluster
 from .lone import FIVE, THREE, Lone, entries
 
 TIMEOUT = 150 * MILLISECOND
@@ -237,7 +237,7 @@ def test_s08_only_a_marked_request_passes_by_leader_stickiness() -> None:
 # -- together -------------------------------------------------------------------------------------------
 
 
-def writing(world: World, outcomes: list[Accepted | Refused]) -> None:
+def writing(world: Cluster, outcomes: list[Accepted | Refused]) -> None:
     """A client that writes to whoever leads, every few milliseconds."""
 
     def write() -> None:
@@ -251,7 +251,7 @@ def writing(world: World, outcomes: list[Accepted | Refused]) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_s08_transfer_under_steady_writes(seed: int) -> None:
-    world = World(seed=seed, options=QUICK)
+    world = Cluster(seed=seed, options=QUICK)
     world.elect("n1")
     outcomes: list[Accepted | Refused] = []
     writing(world, outcomes)
@@ -264,12 +264,12 @@ def test_s08_transfer_under_steady_writes(seed: int) -> None:
     taken = [outcome for outcome in outcomes if isinstance(outcome, Accepted)]
     assert {outcome.code for outcome in outcomes if isinstance(outcome, Refused)} <= {"BUSY", "NOT_LEADER"}
     for outcome in taken[:-5]:
-        assert world.checks.committed[outcome.first_index - 1].term == outcome.term
+        assert world.ledger.committed[outcome.first_index - 1].term == outcome.term
     assert isinstance(outcomes[-1], Accepted)
 
 
 def test_s08_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
-    world = World(seed=1, options=QUICK)
+    world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     outcomes: list[Accepted | Refused] = []
     writing(world, outcomes)
@@ -290,7 +290,7 @@ def test_s08_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
 
 def test_s08_late_word_after_a_transfer_that_was_given_up_is_a_transfer_all_the_same() -> None:
     """The target acts when the leader has long gone on serving: the term ends, and nothing is lost."""
-    world = World(seed=1, options=QUICK)
+    world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.run_for(TIMEOUT)
     late: list[Message] = []
@@ -305,7 +305,7 @@ def test_s08_late_word_after_a_transfer_that_was_given_up_is_a_transfer_all_the_
     assert isinstance(outcome, Accepted)
     world.run_for(20 * MILLISECOND)
     assert world.raft("n1").commit_index == outcome.first_index
-    world._delivery("n1", world.nodes["n2"], late[0])()
+    world.sim.node("n2").loop.receive("n1", late[0])
     world.run_until(lambda: world.leader() == "n2", within=TIMEOUT, what="n2 leads")
     world.run_for(5 * TIMEOUT)
-    assert [len(world.checks.leaders), world.leader()] == [2, "n2"]
+    assert [len(world.sim.leaders), world.leader()] == [2, "n2"]

@@ -6,10 +6,13 @@ import pytest
 
 from fencepost.jepsen.invariants import DiskFate
 from fencepost.jepsen.invariants.authority import Authority
+from fencepost.jepsen.invariants.core import Core
 from fencepost.jepsen.invariants.durable_before_said import DurableBeforeSaid
 from fencepost.jepsen.invariants.lease import Lease
+from fencepost.jepsen.invariants.reads import Reads
+from fencepost.jepsen.invariants.snapshot_equals_replay import SnapshotEqualsReplay
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.events import Campaign, Effects
+from fencepost.raft.core.events import Campaign, Effects, Read, ReadReady, Tick
 from fencepost.raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -21,6 +24,7 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
+from fencepost.raft.core.options import Options
 
 from .scene import SECOND, Scene, scene
 
@@ -117,3 +121,31 @@ def test_lease_is_not_promised_where_somebody_forgets_his_own_promise(what: str)
                 it.world.network.isolate(it.leader.name)
                 it.world.run_for(it.world.options.election_timeout)
         own.elected(it.follower, newer)
+
+
+def test_no_deposed_leader_serves_lease_reads() -> None:
+    with scene(options=Options(lease_reads=True)) as it, it.breaks(Lease, "serves lease reads"):
+        it.of(Lease).elected(it.follower, it.ledger.leaderships[it.term]._replace(term=9))
+
+
+def test_a_read_is_neither_dropped_nor_confirmed_by_a_deposed_leader() -> None:
+    with scene() as it:
+        reads = it.of(Reads)
+        it.ledger.leaderships[9] = it.ledger.leaderships[it.term]
+        reads.special(it.leader, it.before(), Read(0, [77], False), Effects())
+        with it.breaks(Reads, "are unanswered"):
+            reads.changed_role(it.leader, it.before())
+        with it.breaks(Reads, "after term 9 had a leader"):
+            reads.special(it.leader, it.before(), Tick(0), Effects(reads=[ReadReady(77, 99)]))
+
+
+def test_a_snapshot_has_the_time_of_its_last_entry() -> None:
+    with scene() as it, it.breaks(SnapshotEqualsReplay, "but the entry there is"):
+        it.of(SnapshotEqualsReplay)._check_label(it.leader, Snapshot(1, it.term, 5, it.leader.configuration, 0))
+
+
+def test_a_tick_advances_the_deadline() -> None:
+    with scene() as it:
+        it.follower.raft.now = it.follower.raft.deadline()
+        with it.breaks(Core, "busy loop"):
+            it.of(Core).stepped(it.follower, it.before(it.follower), Tick(0), Effects())
