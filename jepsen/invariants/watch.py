@@ -75,7 +75,7 @@ def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
         if (
             node.settled
             and entries
-            and (kind is Receive or kind is Tick)
+            and (kind is Receive or (kind is Tick and raft.deadline() > raft.now))
             and (
                 raft.current_term,
                 raft.commit_index,

@@ -55,6 +55,7 @@ class Cluster(Observer):
 
     def on_step(self, node, before, event, effects):
         self.steps += 1
+        assert self.steps < 100_000, "a storm of events"
         self.snapshots_taken += effects.take_snapshot is not None
         self.snapshots_installed += effects.restore is not None
         if event is self._fed:
