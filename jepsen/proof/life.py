@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.ports import Guarantee
-from ..invariants import all_properties, final_scan
+from ..invariants import final_scan
 from ..sim.jobs import Kind
 from ..sim.load import Load, LoadSettings
 from ..sim.streams import stream
@@ -21,7 +21,6 @@ from .plan import Plan
 from .shrink import Failure
 from .stage import Stage
 from .surroundings import world_of
-from .tally import Tally
 
 QUIET_THINK_NS = 25 * SECOND
 """Between two things that a client wants, on average, once the faults are over."""
@@ -58,6 +57,13 @@ class Life:
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.world = world_of(plan)
+        self._failure: Failure | None = None
+        try:
+            if plan.hard_state:
+                with self.world:
+                    begin(self.world, plan.hard_state, stream(plan.seed, "hard state"))
+        except Exception as error:  # The real stores write the starting state, so a bug can show this early.
+            self._failure = failure_of(error, 0)
         self.stage = Stage(self.world)
         think_ns = int(plan.settings["think_ms"]) * MILLISECOND
         wishes = bool(plan.settings.get("wishes", 0))
@@ -72,22 +78,17 @@ class Life:
     def run(self) -> Result:
         """Does not raise for what a run can find; only for a bug in the proof itself."""
         began = time.process_time()
-        failure: Failure | None = None
+        failure = self._failure
         with self.world:
             try:
-                self._live()
+                if failure is None:
+                    self._live()
             except Exception as error:
                 failure = failure_of(error, self.world.now_ns)
         return self.result(failure, time.process_time() - began)
 
     def _live(self) -> None:
         world, plan, stage = self.world, self.plan, self.stage
-        if plan.hard_state:
-            begin(world, plan.hard_state, stream(plan.seed, "hard state"))
-        stage.properties = properties = all_properties(world)
-        stage.tally = Tally(properties.ledger)
-        properties.add(stage.tally)
-        world.hooks.add(stage.looks)
         world.start_all()
         stage.supervise()
         self.load.start()
@@ -106,12 +107,11 @@ class Life:
         if stage.over:
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))
-        if KINDS[kind].act(stage, parameters):
+        if KINDS[kind].inject(stage, parameters):
             stage.happened[kind] += 1
 
     def _look_last(self) -> None:
         """The final scan, which judges every history as well."""
-        assert self.stage.properties is not None
         final_scan(self.world)
         jobs = self.stage.properties.jobs
         keys = {job.parameters.get("key") for job in jobs if job.kind is Kind.READ}
@@ -129,10 +129,10 @@ class Life:
             processor_s,
             world.agenda.last_order,
             world.trace.digest(),
-            self.stage.happened + (tally.happened if tally else Counter()),
+            self.stage.happened + tally.happened,
             plan.hard_state,
-            bool(tally and tally.zombie),
-            bool(tally and tally.membership_partition),
+            tally.zombie,
+            tally.membership_partition,
             self.histories,
             self.operations,
             self.liveness.alive_ns,
@@ -158,8 +158,3 @@ def _without_particulars(text: str) -> str:
     """The last line, which says what was violated, without numbers and names of nodes."""
     last = text.strip().rsplit("\n", 1)[-1]
     return re.sub(r"\bn?\d[\d.:]*\b", "#", last.split(" ms: ", 1)[-1])[:200]
-
-
-def run(plan: Plan) -> Result:
-    """One run of a plan from its beginning."""
-    return Life(plan).run()

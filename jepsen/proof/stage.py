@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -11,30 +11,32 @@ from typing import TYPE_CHECKING, Any
 from ...raft.core.events import Role, RoleChange
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.ports import Wait
-from ..invariants import DiskFate
+from ..invariants import DiskFate, all_properties
 from ..sim.clients import Client
-from ..sim.disk import NO_LIMIT, SimDisk
-from ..sim.observer import Observer
+from ..sim.disk import SimDisk
 from .damage import make_sound, rot_somewhere
 from .looks import Looks
 from .operator import Operator
-from .plan import Parameters
 from .tally import Tally
 
 if TYPE_CHECKING:
-    from ..invariants import Properties
     from ..sim.node import SimNode
     from ..sim.resource import OutsideResource
     from ..sim.world import World
 
-Links = Iterable[tuple[str, str]]
+Links = list[tuple[str, str]]
 SUPERVISOR_EVERY_NS = 700 * MILLISECOND
 REFUSALS_MAX = 3
 """A node that refuses to start so often is left to an operator."""
 UNDER_WAY_WITHIN_NS = 5 * SECOND
 
 
-class Stage(Observer):
+def between(one: list[str], other: list[str]) -> Links:
+    """The links between two groups, in both directions."""
+    return [(a, b) for a in one for b in other] + [(b, a) for a in one for b in other]
+
+
+class Stage:
     """``happened`` counts faults by kind. Everything here is done now, unless a delay says when."""
 
     def __init__(self, world: World) -> None:
@@ -46,9 +48,10 @@ class Stage(Observer):
         """The phase with faults has ended; what faults planned for later is not done any more."""
         self.damaged: dict[str, None] = {}
         """Nodes whose disks were damaged for good: never so many that a quorum rests on them."""
-        self.properties: Properties | None = None
-        """Who has to know what is done to disks."""
-        self.tally: Tally | None = None
+        self.properties = all_properties(world)
+        self.tally = Tally(self.properties.ledger)
+        self.properties.add(self.tally)
+        world.hooks.add(self.looks)
         self.others: list[Client] = []
         """Clients beside those of the load, each with one job."""
         self.put_back: dict[str, None] = {}
@@ -57,8 +60,7 @@ class Stage(Observer):
         self.wiped: dict[str, tuple[str, ...]] = {}
         """Of these, the ones whose directories are gone, and who had met them before."""
         self._base = world.network.settings
-        self._weathers: dict[int, dict[str, Any]] = {}
-        self._weather_number = 0
+        self._weathers: dict[object, dict[str, Any]] = {}
         self._held: dict[str, None] = {}
         """Nodes that a fault keeps down."""
         self._refusals: Counter[str] = Counter()
@@ -66,9 +68,8 @@ class Stage(Observer):
 
     # -- whom a fault means -------------------------------------------------------------------------
 
-    def target(self, parameters: Parameters) -> str | None:
+    def target(self, role: str, pick: int) -> str | None:
         """The node that ``role`` and ``pick`` mean now, among those that run; None if there is none."""
-        role, pick = str(parameters["role"]), int(parameters["pick"])
         leader = self.world.leader()
         if role == "leader" and leader is not None:
             return leader.name
@@ -83,10 +84,6 @@ class Stage(Observer):
         nodes = [leader] if leader is not None else self.world.up()
         newest = max(nodes, key=lambda node: (node.raft.current_term, node.raft.commit_index), default=None)
         return newest.raft.configuration.members if newest is not None else tuple(self.world.names)
-
-    def members_up(self) -> list[str]:
-        members = self.members()
-        return [node.name for node in self.world.up() if node.name in members]
 
     def shuffled(self, pick: int) -> list[str]:
         names = sorted(self.members())
@@ -110,9 +107,9 @@ class Stage(Observer):
         one = [*going, *(name for name in old if name not in going)][:size]
         return one, [name for name in configuration.members if name not in one]
 
-    def resource(self, parameters: Parameters) -> OutsideResource:
+    def resource(self, which: int) -> OutsideResource:
         resources = list(self.world.resources.values())
-        return resources[int(parameters["which"]) % len(resources)]
+        return resources[which % len(resources)]
 
     # -- when ---------------------------------------------------------------------------------------
 
@@ -124,12 +121,8 @@ class Stage(Observer):
         if not self.over:
             action(*arguments)
 
-    def until_over(self, parameters: Parameters, undo: Callable[..., object], *arguments: Any) -> None:
-        """The fault lasts for ``for_ns``; then it is undone, if healing has not done that before."""
-        self.later(int(parameters["for_ns"]), undo, *arguments)
-
     def when_effect_under_way(
-        self, kind: str, act: Callable[[str], None], *, within_ns: int = UNDER_WAY_WITHIN_NS
+        self, kind: str, act: Callable[[str], object], *, within_ns: int = UNDER_WAY_WITHIN_NS
     ) -> bool:
         """Do it to the leader while an effect of its is under way. Counted as ``kind`` when that comes to be,
         so it never counts as having happened now."""
@@ -157,8 +150,7 @@ class Stage(Observer):
 
     def at_joint(self, delay_ns: int, act: Callable[..., object], *arguments: Any) -> None:
         """Do it so long after a leader has next taken a joint configuration into its log."""
-        if self.tally is not None:
-            self.tally.at_joint.append(partial(self.later, delay_ns, act, *arguments))
+        self.tally.at_joint.append(partial(self.later, delay_ns, act, *arguments))
 
     def read_at(self, name: str) -> None:
         """A client of its own reads something linearizably, and asks this node first."""
@@ -183,9 +175,8 @@ class Stage(Observer):
 
     # -- links --------------------------------------------------------------------------------------
 
-    def links_of(self, name: str) -> list[tuple[str, str]]:
-        others = [other for other in self.world.names if other != name]
-        return [(name, other) for other in others] + [(other, name) for other in others]
+    def links_of(self, name: str) -> Links:
+        return between([name], [other for other in self.world.names if other != name])
 
     def cut(self, links: Links) -> None:
         for source, to in links:
@@ -195,35 +186,27 @@ class Stage(Observer):
         for source, to in links:
             self.world.network.mend(source, to)
 
-    def cut_for(self, parameters: Parameters, links: Links) -> bool:
-        chosen = list(links)
-        self.cut(chosen)
-        self.until_over(parameters, self.mend, chosen)
-        return bool(chosen)
+    def cut_for(self, for_ns: int, links: Links) -> bool:
+        self.cut(links)
+        self.later(for_ns, self.mend, links)
+        return bool(links)
 
-    def weather(self, parameters: Parameters, **settings: Any) -> bool:
-        """Network settings for a while. Where two faults set the same, the later one counts."""
-        self._weather_number += 1
-        self._weathers[self._weather_number] = settings
-        self._set_weather()
-        self.until_over(parameters, self._end_weather, self._weather_number)
-        return True
+    def weather(self, for_ns: int, **settings: Any) -> None:
+        """Change network settings for a while. Where two faults overlap, the later one wins."""
+        key = object()
+        self._set_weather(key, settings)
+        self.later(for_ns, self._set_weather, key, {})
 
-    def _end_weather(self, number: int) -> None:
-        self._weathers.pop(number, None)
-        self._set_weather()
-
-    def _set_weather(self) -> None:
-        merged = {name: value for settings in self._weathers.values() for name, value in settings.items()}
+    def _set_weather(self, key: object, settings: dict[str, Any]) -> None:
+        self._weathers[key] = settings
+        merged = {name: value for each in self._weathers.values() for name, value in each.items()}
         self.world.network.set(self._base._replace(**merged))
 
     # -- resources ----------------------------------------------------------------------------------
 
-    def slow_ways(self, parameters: Parameters, **settings: Any) -> bool:
-        resource = self.resource(parameters)
+    def slow_ways(self, resource: OutsideResource, for_ns: int, **settings: Any) -> None:
         resource.settings = resource.spec.settings._replace(**settings)
-        self.until_over(parameters, self.usual_ways)
-        return True
+        self.later(for_ns, self.usual_ways)
 
     def usual_ways(self) -> None:
         for resource in self.world.resources.values():
@@ -231,23 +214,24 @@ class Stage(Observer):
 
     # -- processes ----------------------------------------------------------------------------------
 
-    def end(self, name: str, parameters: Parameters, how: Callable[[str], None], *, starts: bool = True) -> bool:
-        """End a node's process, and (``starts``) start another one after ``for_ns``."""
+    def end(self, name: str, for_ns: int | None, how: Callable[[str], None]) -> bool:
+        """End a node's process and restart it after ``for_ns``; None leaves the restart to the caller."""
         if self.world.hosts[name].node is None:
             return False
         self._held[name] = None
         how(name)
-        if starts:
-            self.later(int(parameters["for_ns"]), self.start, name)
+        if for_ns is not None:
+            self.later(for_ns, self.start, name)
         return True
 
-    def start(self, name: str) -> None:
-        self._held.pop(name, None)
-        if self.world.hosts[name].node is None:
-            self.world.start(name)
+    def end_all(self, for_ns: int, how: Callable[[str], None]) -> bool:
+        nodes = self.world.up()
+        for place, node in enumerate(nodes, 1):
+            self.end(node.name, for_ns * place // len(nodes), how)
+        return bool(nodes)
 
-    def start_cut_short(self, name: str, cut_at: int, power: bool) -> None:
-        """Start it, and end it at an operation of its disk while it does. The supervisor starts it anew."""
+    def start(self, name: str, cut_at: int = 0, power: bool = False) -> None:
+        """``cut_at`` and ``power`` interrupt the start, as in ``World.start``; the supervisor then tries again."""
         self._held.pop(name, None)
         if self.world.hosts[name].node is None:
             self.world.start(name, cut_at=cut_at, power=power)
@@ -310,15 +294,11 @@ class Stage(Observer):
         from a torn write (formats: Log files)."""
         done = rot_somewhere(self.world.hosts[name].disk, place, mask)
         if done:
-            if self.properties is not None and name in self.properties.ledger.nodes:
+            if name in self.properties.ledger.nodes:
                 self.looks.damaged(name, self.properties.ledger.nodes[name].disk)
-            self._declare(name, DiskFate.DAMAGED)
+            self.properties.disk_changed(name, DiskFate.DAMAGED)
             self.damaged[name] = None
         return done
-
-    def _declare(self, name: str, fate: DiskFate) -> None:
-        if self.properties is not None:
-            self.properties.disk_changed(name, fate)
 
     def all_have_met(self, name: str) -> bool:
         """Whether every other node knows the instance of this one, and so would not take an empty disk for it."""
@@ -331,7 +311,7 @@ class Stage(Observer):
 
     def lose_directory(self, name: str) -> None:
         self.world.hosts[name].disk.wipe()
-        self._declare(name, DiskFate.LOST)
+        self.properties.disk_changed(name, DiskFate.LOST)
         self.damaged[name] = None
         self.wiped[name] = tuple(other for other in self.members() if other != name)
 
@@ -344,9 +324,9 @@ class Stage(Observer):
         if not self.rests_on_others(name):
             return
         self.happened["disk.old-copy"] += 1
-        self.end(name, {}, self.world.kill, starts=False)
+        self.end(name, None, self.world.kill)
         self.world.hosts[name].disk.restore(copy)
-        self._declare(name, DiskFate.RESTORED)
+        self.properties.disk_changed(name, DiskFate.RESTORED)
         self.put_back[name] = None
         self.wiped.pop(name, None)  # If it was empty, it is the directory again that others have met.
         self.later(down_ns, self.start, name)
@@ -369,9 +349,6 @@ class Stage(Observer):
             for node in nodes
         )
 
-    def free_space(self, name: str) -> None:
-        self.world.hosts[name].disk.capacity_bytes = NO_LIMIT
-
     # -- the end ------------------------------------------------------------------------------------
 
     def heal(self) -> None:
@@ -379,7 +356,6 @@ class Stage(Observer):
         world = self.world
         world.note("healed")
         self.over = True
-        self._weathers.clear()
         # Where nothing is wrong, no message takes so long that its leader is missed.
         world.network.set(self._base._replace(tail_max_ns=world.options.heartbeat_interval))
         world.network.heal()

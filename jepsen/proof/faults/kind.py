@@ -1,46 +1,62 @@
-"""What a kind of fault is: how its parameters are drawn from a plan's chance, and how it is done to a cluster."""
+"""Declares kinds of fault: how a plan draws their parameters, and how they are injected."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import inspect
+from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ....raft.core.options import MILLISECOND
 from ..plan import Parameters
+from ..stage import Stage
 
-if TYPE_CHECKING:
-    from ..stage import Stage
+Act = Callable[..., bool | None]
+"""Injects a fault now. Returns False if the fault must not be counted as having happened.
 
-Act = Callable[["Stage", Parameters], bool]
-"""Does it now. False if it found nothing to act upon: then it did not happen, and is not counted."""
+After the stage it takes, by name, the parameters that it needs and any of ``TARGETS``.
+"""
 Draw = Callable[[Random], dict[str, Any]]
+
+TARGETS: dict[str, Callable[[Stage, dict[str, Any]], object]] = {
+    "name": lambda stage, drawn: stage.target(drawn["role"], drawn["pick"]),
+    "leader": lambda stage, drawn: stage.world.leader(),
+    "resource": lambda stage, drawn: stage.resource(drawn["which"]),
+}
+"""Resolved when the fault is due. A fault whose target does not exist is skipped."""
 
 
 class Kind(NamedTuple):
-    name: str
-    """The part of the world before the dot: ``network.loss``."""
-    draw: Draw
+    draws: tuple[Draw, ...]
     act: Act
     weight: float
-    """How often it is chosen, beside the others' 1."""
+    """How often it is chosen, relative to the default of 1."""
+
+    def draw(self, random: Random) -> dict[str, Any]:
+        return {name: value for part in self.draws for name, value in part(random).items()}
+
+    def inject(self, stage: Stage, parameters: Parameters) -> bool:
+        """Returns whether the fault happened."""
+        # A plan edited by hand may have 1e9 where an integer was drawn.
+        types = {name: type(value) for name, value in self.draw(Random(0)).items()}
+        drawn = {name: types[name](value) for name, value in parameters.items() if name in types}
+        _, *wanted = inspect.signature(self.act).parameters
+        arguments = [TARGETS[name](stage, drawn) if name in TARGETS else drawn[name] for name in wanted]
+        return None not in arguments and self.act(stage, *arguments) is not False
 
 
 KINDS: dict[str, Kind] = {}
-"""By name, in the order of the modules."""
+"""By name, such as ``network.loss``."""
 
 
 def kind(name: str, *draws: Draw, weight: float = 1.0) -> Callable[[Act], Act]:
-    """Put the decorated function on the list. What ``draws`` give together are its parameters."""
+    """Register the decorated function as a fault with the parameters that ``draws`` produce."""
 
-    def enter(act: Act) -> Act:
-        def draw(random: Random) -> dict[str, Any]:
-            return {name: value for part in draws for name, value in part(random).items()}
-
-        KINDS[name] = Kind(name, draw, act, weight)
+    def register(act: Act) -> Act:
+        KINDS[name] = Kind(draws, act, weight)
         return act
 
-    return enter
+    return register
 
 
 # -- how parameters are drawn -------------------------------------------------------------------------
@@ -73,7 +89,3 @@ def one_of(name: str, *values: int | str) -> Draw:
 def log_uniform(random: Random, least: int, most: int) -> int:
     """A whole number between the two, each order of magnitude as likely as the next."""
     return max(least, min(most, round(float(least * (most / least) ** random.random()))))
-
-
-def names() -> Iterator[str]:
-    yield from KINDS
