@@ -226,7 +226,7 @@ LIMITS = {
     ],
     "The process and its resources": [
         ("runtime.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
-        ("runtime.node:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
+        ("runtime.assembly:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
         ("runtime.node:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
         ("raft.effects.tenure:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
         ("raft.effects.tenure:CLAIM_RETRY_MAX_S", "Delay between claims", ""),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +11,7 @@ import pytest
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.outbox.codec import Command
+from fencepost.resources.common.audit import check_ledger
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
 from fencepost.runtime.node import ComposedNode
@@ -45,8 +48,13 @@ async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
                 Command(f"op{index}", "ledger", "credit", f"lane{index % 10}", b'{"account":"a","cents":1}')
                 for index in range(100)
             ]
-            for answer in [await client.submit(command, timeout_s=10) for command in commands]:
+            for answer in await asyncio.gather(*(client.submit(command, timeout_s=30) for command in commands)):
                 assert answer.state == "succeeded"
+
+            settings = configuration.resources["ledger"]
+            if "read_ledger" in vars(type(settings)):
+                ledger = await settings.read_ledger(os.environ)
+                assert (len(ledger.operations), check_ledger(ledger)) == (100, [])
 
             async def active() -> dict[str, Any] | None:
                 status: dict[str, Any] = node.effects.status()["ledger"]
@@ -56,6 +64,17 @@ async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
     finally:
         await node.drain()
         await node.close()
+
+
+async def test_a_node_with_a_sqlite_resource(tmp_path: Path) -> None:
+    resource = """[resources.ledger]
+kind = "sqlite"
+path = "ledger.db"
+schema = "CREATE TABLE IF NOT EXISTS entries (cents)"
+effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
+"""
+    status = await submit_all(configured(tmp_path, resource))
+    assert (status["kind"], status["guarantee"]) == ("sqlite", "fenced")
 
 
 @pytest.mark.parametrize("dedupe", ["table", "ordered-lane"])
