@@ -24,10 +24,8 @@ def built_in_kinds() -> list[str]:
 
 def find_kind(kind: object) -> type[ResourceSettings]:
     """The registration for a value of ``kind``. A plugin cannot replace a built-in kind. Raises ValueError."""
-    found: type[ResourceSettings]
     if kind in built_in_kinds():
-        found = import_module(f".{kind}.settings", __package__).Settings
-        return found
+        return _verified(import_module(f".{kind}.settings", __package__).Settings, kind)
     plugins = metadata.entry_points(group=ENTRY_POINT)
     matches = {each.value: each for each in plugins if each.name == kind}
     if not matches:
@@ -40,14 +38,12 @@ def find_kind(kind: object) -> type[ResourceSettings]:
     if len(matches) > 1:
         raise ValueError(f"kind {kind!r} is registered by {origin}; keep only one installed")
     try:
-        found = matches.popitem()[1].load()
-        _verify(found, kind)
+        return _verified(matches.popitem()[1].load(), kind)
     except Exception as error:
         raise ValueError(f"cannot load kind {kind!r} from {origin}: {type(error).__name__}: {error}") from error
-    return found
 
 
-def _verify(found: object, kind: object) -> None:
+def _verified(found: object, kind: object) -> type[ResourceSettings]:
     if not isinstance(found, type) or not issubclass(found, ResourceSettings):
         raise TypeError("it must be a subclass of fencepost.plugin.ResourceSettings")
     if inspect.isabstract(found):
@@ -58,6 +54,7 @@ def _verify(found: object, kind: object) -> None:
         raise TypeError("its effect_type must be a dataclass")
     if any(isinstance(value, Field) for value in vars(found).values()):
         raise TypeError("it must be decorated with @dataclass(frozen=True, kw_only=True)")
+    return found
 
 
 @contextmanager

@@ -11,7 +11,6 @@ from typing import Any, ClassVar, NamedTuple
 
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.options import SECOND
-from ...raft.effects.policy import OnDead
 from ...raft.ports import Guarantee, Resource
 from .ledger import Ledger
 from .settings import BOOL, DURATION, PAUSE, choice, count, setting, settings_of
@@ -61,9 +60,9 @@ class ResourceSettings(ABC):
     backoff_max_ns: int = setting("backoff_max", DURATION, "the longest pause between attempts", default=30 * SECOND)
     on_dead_name: str = setting(
         "on_dead",
-        choice(*(each.value for each in OnDead)),
+        choice("continue", "block"),
         "whether a dead letter blocks its lane until it is redriven or discarded",
-        default=OnDead.CONTINUE.value,
+        default="continue",
     )
     dispatch_horizon_ns: int = setting(
         "dispatch_horizon",
