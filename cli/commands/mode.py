@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from ...resources.common.settings import PAUSE, format_duration
-from ..app import FencepostCommand, Session, current_session, run_async
+from ..app import FencepostCommand, current_session
 from ..output import Column
 from .parameters import SettingType
 
@@ -26,9 +26,8 @@ _COLUMNS = (
     cls=FencepostCommand,
     examples=("fencepost resource mode ledger", "fencepost resource mode ledger observe"),
     short_help="How a resource treats writes without a token.",
-    help="Show how a resource treats writes that show no token, or take it one step further: from off to observe, "
-    "which counts them, and from observe to enforce, which refuses them. There is no way back. To enforce, nobody may "
-    "have written without a token for as long as --after says.",
+    help="Show how a resource treats writes without a token, or advance its mode: from off to observe, which counts "
+    "them, then to enforce, which refuses them. A mode cannot be reverted.",
 )
 @click.argument("name", metavar="NAME")
 @click.argument("wanted", metavar="[observe|enforce]", type=click.Choice(["observe", "enforce"]), required=False)
@@ -38,31 +37,25 @@ _COLUMNS = (
     default="24h",
     show_default=True,
     metavar="DURATION",
-    help="For enforce: refuse unless so long nobody has written without a token.",
+    help="For enforce: how long there must have been no write without a token.",
 )
 def mode(name: str, wanted: str | None, after: int) -> None:
-    run_async(lambda: _mode(current_session(), name, wanted or "", after))
-
-
-async def _mode(session: Session, name: str, wanted: str, after_ns: int) -> None:
-    async with session.client(timeout_s=10.0) as client:
-        parameters = {"resource": name, "mode": wanted, "quiet_ns": after_ns}
-        # Repeating it is harmless: a step that was made is made.
-        answer = await client.call("resource.mode", parameters, leader=True)
+    session = current_session()
+    answer = session.ask_leader("resource.mode", resource=name, mode=wanted or "", quiet_ns=after)
     body = {key: value for key, value in answer.items() if key != "read"}
     session.render.show("ResourceMode", body, _COLUMNS)
     if body["unguarded"]:
-        session.render.warning(f"effects write to {', '.join(body['unguarded'])}, where nobody can look")
+        session.render.warning(f"effects write to {', '.join(body['unguarded'])}, which cannot be monitored")
 
 
 def said(row: Mapping[str, Any]) -> str:
-    """In words, what an operator asks before the next step."""
+    """A summary that shows whether the next mode is safe."""
     if row["mode"] == "off":
-        return "nobody looks for writes without a token"
+        return "writes without a token are not monitored"
     quiet_ns = row["now_ns"] - (row["last_unfenced_ns"] or row["observed_ns"])
     quiet = format_duration(max(quiet_ns // 1_000_000_000, 0) * 1_000_000_000)
     if row["last_unfenced_ns"]:
         found = f"no unfenced write for {quiet}"
     else:
-        found = f"no unfenced write since it was first looked for, {quiet} ago"
-    return found if row["mode"] == "observe" else f"writes without a token are refused; {found} before and since"
+        found = f"no unfenced write since monitoring began {quiet} ago"
+    return found if row["mode"] == "observe" else f"writes without a token are refused; {found}"

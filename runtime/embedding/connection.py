@@ -1,4 +1,4 @@
-"""A client's connection without a network: from the embedder to the service of his own node."""
+"""An in-process client connection to the embedded node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ class LocalConnection:
         self._ended: FencepostError | None = None
         self._proposals: list[ProposeRequest] = []
         self._submissions: list[SubmitRequest] = []
-        self._flushing = False
 
     def propose(self, data: bytes) -> asyncio.Future[Answer]:
         request_id, future = self._begin()
@@ -44,13 +43,11 @@ class LocalConnection:
         return future
 
     def _flush_soon(self) -> None:
-        """What is asked in one turn of the loop goes together, as in a frame, and is answered as one batch."""
-        if not self._flushing:
-            self._flushing = True
+        """Requests made in one turn of the loop form one batch."""
+        if len(self._proposals) + len(self._submissions) == 1:
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._flushing = False
         proposals, self._proposals = self._proposals, []
         submissions, self._submissions = self._submissions, []
         if self._ended is None and proposals:
@@ -82,7 +79,7 @@ class LocalConnection:
     def _end(self, request_id: int, value: Any, error: FencepostError | None) -> None:
         future = self._waiting.pop(request_id, None)
         if future is None or future.done():
-            return  # Whoever asked has given up.
+            return  # The caller has cancelled.
         if error is None:
             future.set_result(value)
         else:

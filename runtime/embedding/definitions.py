@@ -1,4 +1,4 @@
-"""The resources of an outbox as an embedder defines them, and what a node is composed of for them."""
+"""Resources and retry policies defined in Python rather than in a configuration file."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
 from ...raft.effects.policy import ActivationPolicy, RetryPolicy
 from ...raft.ports import Guarantee, Resource
-from ...resources.python.adapter import ClaimHook, PythonEffect, PythonResource
+from ...resources.python.adapter import PythonEffect
 from .effects import Effect
 
 _S = 1_000_000_000
@@ -28,7 +27,7 @@ _DEFAULT_ATTEMPTS = _Default(10)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retry:
-    """When an attempt that did not succeed is followed by another. The pause before attempt n+1 is drawn from zero to
+    """How failed attempts are retried. The pause before attempt n+1 is drawn from zero to
     ``backoff_s * 2**(n-1)``, at most ``backoff_max_s`` (full jitter)."""
 
     max_attempts: int = _DEFAULT_ATTEMPTS
@@ -44,43 +43,15 @@ class Retry:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Attached:
-    """A resource that was made by hand, or one of handlers where ``make`` is None."""
+    """A resource defined in Python. Only a resource of handlers declares its ``guarantee``."""
 
-    name: str
-    make: ResourceFactory | None
-    guarantee: Guarantee | None
-    allow_duplicates: bool
-    concurrency: int
+    make: ResourceFactory
     retry: Retry
     required: bool
     activation_timeout_s: float
-
-    def resource(
-        self, cluster_id: str, effects: Mapping[str, Effect[Any, Any]], claim: ClaimHook | None = None
-    ) -> Resource:
-        """Raises :class:`ConfigurationError` where effects and resource do not belong together."""
-        if self.make is not None:
-            made = self.make(cluster_id)
-            unknown = sorted(set(effects) - made.effects)
-            if unknown or made.name != self.name:
-                raise ConfigurationError(
-                    f"resource {self.name!r} is attached as {made.name!r} and has no effects {unknown}",
-                    next_step="declare the effects that it has, and give it the name it is attached by",
-                )
-            return made
-        if self.guarantee is None:
-            raise AssertionError(f"resource {self.name!r} of handlers has no guarantee")
-        return PythonResource(
-            self.name,
-            {name: PythonEffect(effect.handler(), _timeout_ns(effect)) for name, effect in effects.items()},
-            guarantee=self.guarantee,
-            cluster_id=cluster_id,
-            allow_duplicates=self.allow_duplicates,
-            concurrency=self.concurrency,
-            claim=claim or "",
-        )
+    guarantee: Guarantee | None = None
 
     def retry_policy(self, effects: Mapping[str, Effect[Any, Any]]) -> RetryPolicy:
         own = {name: effect.retry for name, effect in effects.items() if effect.retry is not None}
@@ -100,5 +71,7 @@ class Attached:
         }
 
 
-def _timeout_ns(effect: Effect[Any, Any]) -> int:
-    return int((HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s) * _S)
+def python_effect(effect: Effect[Any, Any]) -> PythonEffect:
+    return PythonEffect(
+        effect.handler(), int((HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s) * _S)
+    )

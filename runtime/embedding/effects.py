@@ -1,4 +1,4 @@
-"""One effect as an embedder defines it: a name, the type of its payload, and the function that carries it out."""
+"""One effect as an embedder defines it: a name, the type of its payload, and the function that executes it."""
 
 from __future__ import annotations
 
@@ -46,16 +46,16 @@ class Effect(Generic[P, R]):
             self._payloads = typed_decoder(payload)
             self._results = typed_decoder(result)
         except (TypeError, ValueError) as error:
-            raise ConfigurationError(f"effect {name!r}: its types do not pass through JSON: {error}") from error
+            raise ConfigurationError(f"effect {name!r}: its types cannot be represented in JSON: {error}") from error
         self.__doc__ = function.__doc__ if function is not None else None
 
     def __repr__(self) -> str:
         return f"<Effect {self.resource}.{self.name}>"
 
     def __call__(self, context: EffectContext, payload: P) -> Any:
-        """Carry it out here and now, as the outbox would: for tests of a handler."""
+        """Execute it directly, as the outbox would: for tests of a handler."""
         if self._function is None:
-            raise TypeError(f"effect {self.name!r} is carried out by its resource")
+            raise TypeError(f"effect {self.name!r} is executed by its resource")
         return self._function(context, payload)
 
     # -- on the way in ------------------------------------------------------------------------------
@@ -79,7 +79,7 @@ class Effect(Generic[P, R]):
         value: R = self._results.decode(result or b"null")
         return value
 
-    # -- where it is carried out --------------------------------------------------------------------
+    # -- execution ----------------------------------------------------------------------------------
 
     @property
     def is_handler(self) -> bool:
@@ -93,10 +93,10 @@ class Effect(Generic[P, R]):
         if not inspect.iscoroutinefunction(function):
             return lambda context, raw: _plain(function(context, self._typed(raw)))
 
-        async def carry_out(context: EffectContext, raw: Any) -> Any:
+        async def execute(context: EffectContext, raw: Any) -> Any:
             return _plain(await function(context, self._typed(raw)))
 
-        return carry_out
+        return execute
 
     def _typed(self, raw: Any) -> P:
         try:
@@ -134,7 +134,7 @@ def result_type_of(function: Callable[..., Any], effect: str) -> Any:
         return get_type_hints(alone, globalns=getattr(function, "__globals__", None)).get("return", Any)
     except Exception as error:
         raise ConfigurationError(
-            f"effect {effect!r}: what {function!r} says it returns cannot be read: {error}",
+            f"effect {effect!r}: the return annotation of {function!r} cannot be read: {error}",
             next_step="define the type at the top of a module",
         ) from error
 

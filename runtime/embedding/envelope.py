@@ -5,7 +5,7 @@
     entry     magic, version, msgpack of Envelope
     answer    version, msgpack of Verdict
 
-An entry of another version stops the node that does not know it (S55). One that has no magic was proposed by
+An entry of another version stops the node that does not know it. One that has no magic was proposed by
 a program that knows nothing of this: it is refused where it is applied, on every node alike, and changes nothing.
 """
 

@@ -1,36 +1,28 @@
-"""A command on its way, as its submitter holds it."""
+"""The handle of a submitted command."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from ...raft.core.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
 from ...raft.outbox.codec import Command
-from ...raft.ports import Answer, Wait
+from ...raft.ports import Wait
 from ...raft.values import equal_but_for_set_order, suggested
 from .effects import Effect
 from .loops import on_loop
+from .submitting import Submissions
 from .values import Committed
 
 R = TypeVar("R")
 
 
-class Submitter(Protocol):
-    """The node that an outbox belongs to."""
-
-    def send(self, command: Command) -> asyncio.Task[Answer]:
-        """Submit it until it is committed, in a task of the node's. Raises what the node raises that has ended."""
-
-    async def submit(self, command: Command, wait: Wait, timeout_s: float | None) -> Answer: ...
-
-    async def stored_payload(self, operation_id: str) -> bytes: ...
-
-
 class Handle(Generic[R]):
-    """One command. Forgetting it does not call the command back."""
+    """One command. Dropping the handle does not cancel it."""
 
-    def __init__(self, submitter: Submitter, command: Command, effect: Effect[Any, R], payload: object = None) -> None:
+    def __init__(
+        self, submitter: Submissions, command: Command, effect: Effect[Any, R], payload: object = None
+    ) -> None:
         self._payload = payload
         self._submitter = submitter
         self._command = command
@@ -46,7 +38,7 @@ class Handle(Generic[R]):
         return f"<Handle {self.operation_id} of {self._effect!r}>"
 
     async def committed(self) -> Committed:
-        """Wait until it is in the log for good and will be carried out. Giving up waiting does not stop it.
+        """Wait until it is committed and will be executed. Cancelling the wait does not stop it.
 
         Raises :class:`OperationIdReused`; :class:`NoLeader`, :class:`Busy` and the like (certainly not committed);
         :class:`OutcomeUnknown`.
@@ -69,7 +61,7 @@ class Handle(Generic[R]):
         return Committed(answer.index, answer.term, answer.replayed)
 
     async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - covers tries on several nodes
-        """Wait until it was carried out, and return what the effect gave back: the first result of its id.
+        """Wait until it has been executed, and return the first result of its id.
 
         Raises :class:`CommandFailed` (FAILED or DEAD), :class:`OutcomeUnknown` (not known within ``timeout`` seconds,
         or in doubt), :class:`ResultLost`, and what :meth:`committed` raises.
@@ -85,5 +77,5 @@ class Handle(Generic[R]):
             return self._effect.decode_result(answer.result)
         except ValueError as error:
             raise ResultLost(
-                f"operation {self.operation_id} {answer.state}, but what it gave back does not fit: {error}"
+                f"operation {self.operation_id} {answer.state}, but its result does not fit: {error}"
             ) from error

@@ -20,7 +20,7 @@ class Life:
         """Opens the data directory and reads the log. Raises what :class:`ComposedNode` raises."""
         event_loop = asyncio.get_running_loop()
         self.composed = ComposedNode(configuration, parts=parts)
-        self.watch = Watch(self.composed.loop, self.composed.directory.incarnation, event_loop)
+        self.watch = Watch(self.composed.loop, self.composed.directory.incarnation)
         self.composed.loop.observe(self.watch)
         self.connection = LocalConnection(self.composed.service, event_loop)
         self.submissions = Submissions(self.composed, self.connection, event_loop, timeout_s=timeout_s)
@@ -36,7 +36,7 @@ class Life:
         await self.submissions.end(as_error(failure))
 
     async def close(self, *, hand_over: bool) -> None:
-        """Once; bounded. Whoever is cancelled meanwhile leaves nothing open."""
+        """Idempotent and bounded. Cancellation leaves nothing open."""
         if self._closed:
             return
         self._closed = True
@@ -44,7 +44,7 @@ class Life:
             if hand_over and not self.composed.loop.stopped:
                 await self.composed.drain()
         finally:
-            # First: it answers whoever waits, and knows best what became of him.
+            # Stop the loop first: it knows the outcome of each pending request.
             self.composed.loop.stop()
             await self.submissions.end(TransportError("the node was closed"))
             if self._guard is not None:
@@ -53,20 +53,19 @@ class Life:
 
     @property
     def failure(self) -> FencepostError | None:
-        """What the node failed by, if it did."""
+        """The error that stopped the node, if any."""
         failed = self.composed.loop.failed
         return as_error(failed.result()) if failed.done() else None
 
     def check(self) -> None:
-        """Raise what the node failed by, or that it was closed."""
+        """Raise if the node has failed or was closed."""
         if self.failure is not None:
             raise self.failure
         if self._closed or self.composed.loop.stopped:
-            raise TransportError("the node was closed", next_step="make another one over the same folder")
+            raise TransportError("the node was closed", next_step="create a new Node with the same data_dir")
 
 
 def as_error(failure: BaseException) -> FencepostError:
-    """What the node failed by, for whoever asks it for something."""
     if isinstance(failure, FencepostError):
         return failure
     error = FencepostError(f"the node has failed: {type(failure).__name__}: {failure}")

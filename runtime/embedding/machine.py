@@ -1,6 +1,6 @@
 """An embedder's state machine behind the entries of its kind, with the ids that it has seen (``raft.ports.Machine``).
 
-A snapshot is a head, parts of ids, and then the embedder's own chunks, each as he gave it.
+A snapshot is a head, parts of ids, and then the embedder's own chunks, unchanged.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import hashlib
 import inspect
 import struct
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
@@ -42,11 +43,11 @@ class StateMachine(Protocol[C_contra, R_co]):
     """A state that is replicated by applying the same commands in the same order on every node.
 
     All three are called on the node's loop. What ``apply`` raises stops the node before the entry, and
-    every node alike: an error that belongs to the matter is a result and not an exception.
+    every node alike: return application errors as results.
     """
 
     def apply(self, index: int, term: int, command: C_contra) -> R_co:
-        """Apply the command at ``index``, appended in ``term``. Deterministic: no I/O, no clock, no chance."""
+        """Apply the command at ``index``, appended in ``term``. Deterministic: no I/O, clock or randomness."""
 
     def snapshot(self) -> Iterable[bytes]:
         """The state as it is now. What is captured must not change any more; the chunks are drawn later and on
@@ -60,7 +61,7 @@ class StateMachine(Protocol[C_contra, R_co]):
 
 @runtime_checkable
 class Digesting(Protocol):
-    """A state machine that can be compared: nodes whose digests differ after the same entries are found out (S59)."""
+    """A state machine that can be compared: nodes whose digests differ after the same entries are detected."""
 
     def state_digest(self) -> bytes:
         """A few bytes, equal exactly if the states are, and short to make: called every thousand entries."""
@@ -164,13 +165,13 @@ class EmbeddedMachine(Generic[C, R]):
             raise StorageCorrupt(f"the ids in a snapshot cannot be read: {error}") from error
         machine = self._machine
         state = machine.prepare(reading) if isinstance(machine, PreparingMachine) else list(reading)
-        return Prepared(Ids(records, head.forgotten_ns), head.applied, state, is_begin=False)
+        return Prepared(Ids(records, head.forgotten_ns), head.applied, state, is_initial=False)
 
     def adopt(self, prepared: Prepared) -> None:
         """Replace the whole state, and leave the old ids in ``prepared``. Raises what the embedder's machine raises:
         the node stops then, and nobody sees what it has."""
         machine = self._machine
-        if not prepared.is_begin:
+        if not prepared.is_initial:
             if isinstance(machine, PreparingMachine):
                 machine.adopt(prepared.state)
             else:
@@ -183,15 +184,15 @@ class EmbeddedMachine(Generic[C, R]):
         self.adopt(self.prepare(chunks))
 
 
+@dataclass
 class Prepared:
-    """What a snapshot holds, and after it was adopted what it has replaced."""
+    """A snapshot's content; after it is adopted, the ids that it replaced."""
 
-    def __init__(self, ids: Ids, applied: int, state: Any, *, is_begin: bool) -> None:
-        """``state`` is the embedder's: his chunks, or what he made of them. ``is_begin``: there is none yet."""
-        self.ids = ids
-        self.applied = applied
-        self.state = state
-        self.is_begin = is_begin
+    ids: Ids
+    applied: int
+    state: Any
+    """The user's chunks, or what their ``prepare`` returned."""
+    is_initial: bool
 
     def discard(self) -> None:
         """Free it. For another thread than the loop's: there may be a hundred thousand ids."""
@@ -205,7 +206,7 @@ def _after_plain_log(chunks: list[bytes]) -> Prepared:
             "entries were proposed here while the node had no state machine, and a snapshot has taken their place",
             next_step="start it without one, or with a new data directory",
         )
-    return Prepared(Ids(), 0, None, is_begin=True)
+    return Prepared(Ids(), 0, None, is_initial=True)
 
 
 def _again(known: Remembered, digest: bytes) -> Verdict:

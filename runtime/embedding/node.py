@@ -45,7 +45,7 @@ class Node(Generic[C, R]):
 
     ``settings`` are :class:`NodeSettings` or the path of a configuration file, whose resources are served then as
     well. ``machine`` is the embedder's :class:`StateMachine`, new and empty; ``commands`` and ``results`` make bytes
-    of what it takes and gives (by itself msgpack, of the types that its ``apply`` is annotated with). Opening the log
+    of what it takes and gives (by default msgpack, of the types that its ``apply`` is annotated with). Opening the log
     holds the loop for as long as it takes. A node is entered once. A machine that an earlier node has used is reset
     to its initial snapshot. The methods may be called on any event loop of the process.
 
@@ -90,7 +90,7 @@ class Node(Generic[C, R]):
         """``lease_reads`` lets ``consistency="lease"`` be answered without asking a quorum, on the same terms on every
         node (docs/guarantees.md). Raises :class:`ConfigurationError`."""
         if min(retention) < 1:
-            raise ConfigurationError(f"a retention of {tuple(retention)} remembers nothing")
+            raise ConfigurationError(f"every limit of a retention must be at least 1, not {tuple(retention)}")
         self._configuration = configuration_of(settings)
         self._retention = retention
         self._lease_reads = lease_reads
@@ -112,7 +112,7 @@ class Node(Generic[C, R]):
     async def __aenter__(self) -> Node[C, R]:
         """Open the log and begin to take part. Raises :class:`ConfigurationError`, :class:`StorageError`."""
         if self._life is not None:
-            raise ConfigurationError("a node is entered once", next_step="make another one over the same folder")
+            raise ConfigurationError("a node is entered once", next_step="create a new Node with the same data_dir")
         outbox = self._outbox
         parts = Parts(machine=self._machine, lease_reads=self._lease_reads)
         if outbox is not None:
@@ -159,7 +159,7 @@ class Node(Generic[C, R]):
 
     @at_home
     async def stopped(self) -> None:
-        """Wait until the node has stopped: returns after :meth:`close`, raises the error that it failed by."""
+        """Wait until the node has stopped: returns after :meth:`close`, raises the error that stopped it."""
         life = self._begun
         while not life.watch.ended:
             await life.watch.leadership_changed()
@@ -188,7 +188,7 @@ class Node(Generic[C, R]):
         id: str | UUID | None = None,
         timeout: float | None = None,  # noqa: ASYNC109 - covers tries on several nodes
     ) -> Applied[R]:
-        """Have ``command`` committed and applied, on whichever node this is; ``timeout`` in seconds, by itself 30.
+        """Have ``command`` committed and applied, on whichever node this is; ``timeout`` in seconds, by default 30.
 
         With ``id`` it is applied once, however often it is proposed, on whatever nodes, across changes of leader and
         restarts, for as long as ids are remembered (:class:`Retention`): again it gives the first result. Without,
@@ -196,7 +196,7 @@ class Node(Generic[C, R]):
 
         Raises :class:`CommandInvalid`, :class:`OperationIdReused`, :class:`OperationIdExpired` (refused);
         :class:`NoLeader`, :class:`Busy`, :class:`LeadershipLost` (certainly not applied); :class:`OutcomeUnknown`;
-        :class:`ResultLost`; and the error that the node failed by.
+        :class:`ResultLost`; and the error that stopped the node.
         """
         life = self._alive
         if self._machine is None:
@@ -266,8 +266,8 @@ class Node(Generic[C, R]):
         body = await life.connection.call("log.entries", {"after_index": at - 1, "limit": PAGE_ENTRIES})
         if body["first_index"] > at:
             raise NotFound(
-                f"the entries before {body['first_index']} were given up, and {at} was asked for",
-                next_step="take the state as it is, and follow the entries from there on",
+                f"the entries before {body['first_index']} were compacted, and {at} was requested",
+                next_step="read the current state, then follow the entries after it",
             )
         applied = life.composed.loop.applier.last_applied
         found: list[LogEntry[C]] = []
@@ -283,7 +283,7 @@ class Node(Generic[C, R]):
 
     @iterates_at_home
     async def leadership(self) -> AsyncGenerator[Leadership, None]:
-        """Who leads, now and after each change, until the node ends. Whoever is slow misses what lay in between, but
+        """Who leads, now and after each change, until the node ends. A slow reader may miss a change, but
         never that a term has ended: the terms differ."""
         life = self._alive
         told: Leadership | None = None

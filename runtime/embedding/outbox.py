@@ -11,15 +11,16 @@ from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.effects.policy import ActivationPolicy, RetryPolicy
 from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Guarantee, Resource
-from ...resources.python.adapter import ClaimHook
+from ...resources.python.adapter import ClaimHook, PythonResource
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.api import id_text
 from ..operation_ids import new_operation_id
-from .definitions import Attached, ResourceFactory, Retry
+from .definitions import Attached, ResourceFactory, Retry, python_effect
 from .effects import Definer, Effect, result_type_of
-from .handle import Handle, Submitter
+from .handle import Handle
 from .loops import Home, at_home
 from .runtimes import HandlerLoop, runtime_on
+from .submitting import Submissions
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -27,7 +28,7 @@ C = TypeVar("C", bound=ClaimHook)
 
 
 class Outbox:
-    """Defines what is to happen outside, and submits commands for it. Belongs to one :class:`Node`.
+    """Defines external effects and submits commands for them. Belongs to one :class:`Node`.
 
     ``handlers_on`` says where async handlers run: ``"own"``, a loop on a thread of its own, which a handler that
     blocks holds up, but never the node's; ``"node"``, the loop that the node was started on, for handlers that
@@ -40,7 +41,7 @@ class Outbox:
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
-        self._submitter: Submitter | None = None
+        self._submitter: Submissions | None = None
         self._home: Home | None = None
 
     # -- resources ----------------------------------------------------------------------------------
@@ -65,18 +66,19 @@ class Outbox:
                 f"resource {name!r} is naked: nothing recognises a repeated effect there",
                 next_step="pass the operation id on as a key and declare it keyed, or set allow_duplicates=True",
             )
-        self._attach(
-            Attached(
-                name=name,
-                make=None,
+
+        def make(cluster_id: str) -> Resource:
+            return PythonResource(
+                name,
+                {key: python_effect(effect) for key, effect in self._effects.get(name, {}).items()},
                 guarantee=Guarantee(guarantee),
+                cluster_id=cluster_id,
                 allow_duplicates=allow_duplicates,
                 concurrency=concurrency,
-                retry=Retry() if retry is None else retry,
-                required=required,
-                activation_timeout_s=activation_timeout_s,
+                claim=self._claims.get(name, ""),
             )
-        )
+
+        self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, Guarantee(guarantee)))
 
     def sqlite(
         self,
@@ -111,24 +113,13 @@ class Outbox:
         activation_timeout_s: float = 30.0,
     ) -> None:
         """Any resource (``raft.ports.Resource``): ``make(cluster_id)`` makes it, when the node is started."""
-        self._attach(
-            Attached(
-                name=name,
-                make=make,
-                guarantee=None,
-                allow_duplicates=False,
-                concurrency=1,
-                retry=Retry() if retry is None else retry,
-                required=required,
-                activation_timeout_s=activation_timeout_s,
-            )
-        )
+        self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s))
 
-    def _attach(self, attached: Attached) -> None:
+    def _attach(self, name: str, attached: Attached) -> None:
         self._check_open()
-        if attached.name in self._attached:
-            raise ConfigurationError(f"resource {attached.name!r} is defined twice")
-        self._attached[attached.name] = attached
+        if name in self._attached:
+            raise ConfigurationError(f"resource {name!r} is defined twice")
+        self._attached[name] = attached
 
     # -- effects ------------------------------------------------------------------------------------
 
@@ -144,11 +135,11 @@ class Outbox:
         """Decorates ``async def handler(context: EffectContext, payload: P) -> R``, or a plain function.
 
         ``payload`` is a dataclass, a msgspec struct, a typed dict or any type that passes through JSON; so must R.
-        ``retry`` is this effect's own, else the resource's. ``timeout`` bounds one call, seconds; by itself 30.
+        ``retry`` is this effect's own, else the resource's. ``timeout`` bounds one call, in seconds (default 30).
         Raises :class:`ConfigurationError`.
         """
         attached = self._attached.get(resource)
-        if attached is None or attached.make is not None:
+        if attached is None or attached.guarantee is None:
             raise ConfigurationError(
                 f"effect {name!r}: the outbox has no resource {resource!r} of handlers",
                 next_step=f"first: outbox.handlers({resource!r}, guarantee=...)",
@@ -180,7 +171,7 @@ class Outbox:
     def declare(
         self, name: str, *, resource: str, payload: type[P], result: Any = Any, retry: Retry | None = None
     ) -> Effect[P, Any]:
-        """An effect that its resource itself knows how to carry out: a statement, or one of the configuration file."""
+        """Give types to an effect that the resource defines: a SQL statement, or one in the configuration file."""
         own = None if retry is None else retry.policy()
         effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own)
         self._add(effect)
@@ -228,13 +219,13 @@ class Outbox:
         be relied on. Without ``id`` a new one is made (UUIDv7): then a repeat is another command.
         It may be called on any event loop, so a handler can submit the next command.
 
-        Raises :class:`CommandInvalid`, and nothing was sent, for a payload that does not fit, and what the node
-        raises that has ended.
+        Raises :class:`CommandInvalid`, and nothing was sent, for a payload that does not fit, and the error of a
+        node that has stopped.
         """
         if self._effects.get(effect.resource, {}).get(effect.name) is not effect:
             raise ConfigurationError(f"{effect!r} was defined on another outbox")
         if self._submitter is None:
-            raise FencepostError("the outbox has no node that runs", next_step="async with Node(..., outbox=outbox)")
+            raise FencepostError("the outbox has no running node", next_step="async with Node(..., outbox=outbox)")
         operation_id = new_operation_id() if id is None else id_text(id)
         command = Command(operation_id, effect.resource, effect.name, lane or "", effect.encode(payload))
         check_command(command)
@@ -242,24 +233,29 @@ class Outbox:
 
     # -- for the node -------------------------------------------------------------------------------
 
-    def bind(self, submitter: Submitter) -> None:
+    def bind(self, submitter: Submissions) -> None:
         """Raises :class:`ConfigurationError` if another node has it."""
         if self._submitter is not None:
             raise ConfigurationError("the outbox belongs to another node", next_step="make one for each node")
         self._submitter = submitter
         self._home = Home()
 
-    def release(self, submitter: Submitter) -> None:
-        """It can be bound again then."""
+    def release(self, submitter: Submissions) -> None:
+        """Allow another node to bind this outbox."""
         if self._submitter is submitter:
             self._submitter = self._home = None
 
     def resources(self, cluster_id: str) -> dict[str, Resource]:
-        """New ones, for one start of a node. Raises :class:`ConfigurationError`."""
-        return {
-            name: attached.resource(cluster_id, self._effects.get(name, {}), self._claims.get(name))
-            for name, attached in self._attached.items()
-        }
+        """New adapters, for one start of a node. Raises :class:`ConfigurationError`."""
+        resources = {name: attached.make(cluster_id) for name, attached in self._attached.items()}
+        for name, made in resources.items():
+            unknown = sorted(set(self._effects.get(name, ())) - made.effects)
+            if unknown or made.name != name:
+                raise ConfigurationError(
+                    f"resource {name!r} is attached as {made.name!r} and has no effects {unknown}",
+                    next_step="declare only effects that it has, and attach it under its own name",
+                )
+        return resources
 
     def retry_policies(self) -> dict[str, RetryPolicy]:
         return {name: attached.retry_policy(self._effects.get(name, {})) for name, attached in self._attached.items()}

@@ -1,4 +1,4 @@
-"""Where an embedder's handlers run: on a thread of their own, on the node's loop, or on another loop of his."""
+"""Where an embedder's handlers run: on a thread of their own, on the node's loop, or on another loop."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
 from typing import Any, Literal
 
 from ...raft.core.errors import ConfigurationError, ResourceUnavailable
@@ -18,24 +17,18 @@ CLOSE_TIMEOUT_S = 2.0
 
 
 def runtime_on(choice: HandlerLoop) -> Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime]:
-    """Raises :class:`ConfigurationError` for what is neither a word nor a loop."""
+    """Raises :class:`ConfigurationError` for an invalid choice."""
     if choice == "own":
         return own_thread
     if choice == "node":
         return lambda loop, last: LocalRuntime(loop)
     if isinstance(choice, asyncio.AbstractEventLoop):
-        return partial(_on, choice)
-    raise ConfigurationError(f"handlers_on={choice!r}", next_step='"own", "node", or an event loop that runs')
-
-
-def _on(
-    chosen: asyncio.AbstractEventLoop, node_loop: asyncio.AbstractEventLoop, last: Callable[[], Any]
-) -> EffectsRuntime:
-    return LocalRuntime(node_loop) if chosen is node_loop else LoopRuntime(node_loop, chosen, last)
+        return lambda loop, last: LocalRuntime(loop) if choice is loop else LoopRuntime(loop, choice, last)
+    raise ConfigurationError(f"handlers_on={choice!r}", next_step='"own", "node", or a running event loop')
 
 
 class LoopRuntime:
-    """Effects on a loop of the embedder's, which runs on another thread than the node's and is his to close."""
+    """Effects on a loop of the embedder's, which runs on another thread than the node's and is not closed here."""
 
     def __init__(
         self, node_loop: asyncio.AbstractEventLoop, loop: asyncio.AbstractEventLoop, last: Callable[[], Any]

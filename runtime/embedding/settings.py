@@ -1,4 +1,4 @@
-"""What an embedded node is told in Python, and its configuration made of that."""
+"""An embedded node's settings, and their conversion to a configuration."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from ..config import (
     RETENTION_COUNT,
     RETENTION_NS,
     ClusterConfiguration,
-    LimitsConfiguration,
     NodeConfiguration,
     NodeSection,
     OutboxConfiguration,
@@ -54,9 +53,9 @@ class NodeSettings:
     segment_bytes: int = 64 << 20
     """Size at which a log file is closed and the next begun."""
     retention_s: float = RETENTION_NS / _S
-    """So long after its end a command of an outbox is remembered; 0 for ever. The leader's setting counts."""
+    """How long a finished command is remembered; 0 for no limit. The leader's setting counts."""
     retention_count: int = RETENTION_COUNT
-    """So many that have ended are remembered once they are ten minutes old; 0 for any number."""
+    """Maximum finished commands remembered once ten minutes old; 0 for no limit."""
 
 
 def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
@@ -85,7 +84,6 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
         ),
         storage=StorageConfiguration(segment_bytes=settings.segment_bytes),
         snapshots=SnapshotsConfiguration(entries=settings.snapshot_entries, retained=settings.retained_entries),
-        limits=LimitsConfiguration(),
         outbox=OutboxConfiguration(
             retention_ns=int(settings.retention_s * _S), retention_count=settings.retention_count
         ),
@@ -99,6 +97,6 @@ def _check(settings: NodeSettings) -> None:
     for address in (settings.peer, settings.client, *http, *settings.peers.values()):
         parse_address(address)
     if settings.retention_s < 0 or settings.retention_count < 0:
-        raise ValueError("what is remembered is no less than nothing: retention_s and retention_count are 0 or more")
+        raise ValueError("retention_s and retention_count must be 0 or more")
     if settings.node_id in settings.peers:
-        raise ValueError(f"peers names {settings.node_id!r}, which is this node; it names the others")
+        raise ValueError(f"peers names {settings.node_id!r}, which is this node; list only the others")

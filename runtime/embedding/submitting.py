@@ -1,7 +1,6 @@
-"""Proposals and submissions of an embedder: to his own node while it leads, else through a client to whoever does.
+"""Sends proposals and commands to the embedded node while it leads, and otherwise to the leader through a client.
 
-One deadline and one operation id over all of it. What may have been executed stays unknown, whatever a later try
-says of itself, unless that one was answered.
+All tries share one deadline and operation id. An unknown outcome stays unknown until a later try is answered.
 """
 
 from __future__ import annotations
@@ -45,8 +44,6 @@ PAUSE_S = 0.05
 
 
 class Submissions:
-    """Of one node. Implements ``handle.Submitter``."""
-
     def __init__(
         self,
         composed: ComposedNode,
@@ -79,9 +76,8 @@ class Submissions:
         for task in self._tasks:
             task.cancel()
 
-    # -- handle.Submitter ---------------------------------------------------------------------------
-
     def send(self, command: Command) -> asyncio.Task[Answer]:
+        """Submit in the background until the command is committed."""
         if self._ended is not None:
             raise self._ended
         task = self._loop.create_task(self.submit(command, Wait.COMMITTED, None), name="fencepost-submit")
@@ -92,7 +88,7 @@ class Submissions:
     def _sent(self, task: asyncio.Task[Answer]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            # Whoever holds the handle is told too, if anybody does.
+            # The handle raises it too, but may have been dropped.
             _LOG.info("submission ended without an answer", error=str(error))
 
     @at_home
@@ -147,18 +143,18 @@ class Submissions:
                 unknown = error
             except FencepostError as error:
                 if unknown is not None and (error.outcome is not Outcome.REFUSED or isinstance(error, TransportError)):
-                    # It says nothing of the try before, and neither does whoever let nobody in.
+                    # Neither a retryable error nor a refused connection settles the earlier try.
                     raise unknown from error
                 raise
             await asyncio.sleep(PAUSE_S)
 
     async def _here(self, tries: _Tries, deadline: float) -> Answer:
-        """This node's answer, but a refusal. Raises what it refused it for, or :class:`OutcomeUnknown`."""
+        """Ask this node. Raises the reason for a refusal, or :class:`OutcomeUnknown`."""
         try:
             async with asyncio.timeout_at(deadline):
                 answer = await tries.here()
         except TimeoutError as error:
-            raise tries.unknown("this node leads, and it was not decided in time") from error
+            raise tries.unknown("timed out on this node, which is the leader") from error
         if answer.status == AnswerStatus.REFUSED:
             kind = all_errors().get(answer.code, FencepostError)
             raise kind(answer.detail or answer.code, outcome=Outcome.REFUSED)
@@ -176,7 +172,7 @@ class _Tries:
 
     def unknown(self, why: str) -> OutcomeUnknown:
         if self.operation_id:
-            message, next_step = f"operation {self.operation_id} may have been executed", "again, under the same id"
+            message, next_step = f"operation {self.operation_id} may have been executed", "retry with the same id"
         else:
             message, next_step = "the proposal may have been committed", "read the state before proposing it again"
         return OutcomeUnknown(f"{message}: {why}", next_step=next_step)

@@ -1,8 +1,9 @@
-"""What an embedder waits for: who leads, and how far the state is (``raft.node.observers.LoopObserver``)."""
+"""Waits for leadership changes and applied entries (``raft.node.observers.LoopObserver``)."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 from ...raft.core.entry import Entry, Snapshot
@@ -14,16 +15,15 @@ from .values import Leadership
 
 
 class Watch(Onlooker):
-    """Wakes whoever waits; a waiter looks for himself what there is, so that nothing can pile up for a slow one."""
+    """Wakes waiters, which then read the state themselves, so nothing queues up for a slow one."""
 
-    def __init__(self, loop: RaftLoop, incarnation: int, event_loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: RaftLoop, incarnation: int) -> None:
         self._loop = loop
         self._incarnation = incarnation
-        self._event_loop = event_loop
         self._leads_in = 0
         """The term in which this node leads and has applied an entry of its own; 0: none."""
-        self._for_leadership: list[asyncio.Future[None]] = []
-        self._for_entries: list[asyncio.Future[None]] = []
+        self._for_leadership = asyncio.Event()
+        self._for_entries = asyncio.Event()
         self.ended = False
 
     def leadership(self) -> Leadership:
@@ -44,44 +44,31 @@ class Watch(Onlooker):
         """Returns as soon as something more is applied, or the node has ended."""
         await self._wait(self._for_entries, None)
 
-    async def _wait(self, waiting: list[asyncio.Future[None]], within_s: float | None) -> None:
-        if self.ended:
-            return
-        future: asyncio.Future[None] = self._event_loop.create_future()
-        waiting.append(future)
-        try:
-            await asyncio.wait([future], timeout=within_s)
-        finally:
-            if future in waiting:
-                waiting.remove(future)
-
-    @staticmethod
-    def _wake(waiting: list[asyncio.Future[None]]) -> None:
-        woken = waiting[:]
-        waiting.clear()
-        for future in woken:
-            if not future.done():
-                future.set_result(None)
+    async def _wait(self, event: asyncio.Event, within_s: float | None) -> None:
+        if not self.ended:
+            event.clear()  # Waiters that were already woken stay woken.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(within_s):
+                    await event.wait()
 
     # -- LoopObserver -----------------------------------------------------------------------------
 
     def role_changed(self, change: RoleChange) -> None:
         self._leads_in = 0
-        self._wake(self._for_leadership)
+        self._for_leadership.set()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        if self._for_entries:
-            self._wake(self._for_entries)
+        self._for_entries.set()
         raft = self._loop.raft
         if raft.role is Role.LEADER and not self._leads_in and entries[-1].term == raft.current_term:
             self._leads_in = raft.current_term
-            self._wake(self._for_leadership)
+            self._for_leadership.set()
 
     def restored(self, snapshot: Snapshot) -> None:
-        self._wake(self._for_entries)
+        self._for_entries.set()
 
     def stopped(self) -> None:
         self.ended = True
         self._leads_in = 0
-        self._wake(self._for_leadership)
-        self._wake(self._for_entries)
+        self._for_leadership.set()
+        self._for_entries.set()

@@ -226,7 +226,7 @@ async def test_entries_that_were_given_up_are_not_passed_over(tmp_path: Path) ->
             return None
 
         error = await eventually_async(refused, within_s=20, what="the log given up")
-        assert "were given up" in error.message
+        assert "were compacted" in error.message
 
 
 def knows_everything(node: Node[Add, int]) -> bool:
@@ -429,7 +429,7 @@ async def test_a_node_is_entered_once_and_needs_a_machine_for_proposals(tmp_path
             await Node(settings).__aenter__()
     with pytest.raises(ConfigurationError, match="names 'n1'"):
         Node(replace(settings, peers={"n1": "127.0.0.1:1"}))
-    with pytest.raises(ConfigurationError, match="retention_s and retention_count are 0 or more"):
+    with pytest.raises(ConfigurationError, match="retention_s and retention_count must be 0 or more"):
         Node(replace(settings, retention_s=-1))
 
 

@@ -159,7 +159,7 @@ def test_a_payload_may_be_of_a_type_that_only_the_caller_knows() -> None:
 
     assert local.encode(Local("a")) == b'{"name":"a"}'
     assert local.decode_result(b'{"attempt":1,"text":"a"}') == Sent("a", 1)
-    with pytest.raises(ConfigurationError, match=r"what .* says it returns cannot be read"):
+    with pytest.raises(ConfigurationError, match=r"the return annotation of .* cannot be read"):
 
         @outbox.effect("back", resource="any", payload=Local)
         def back(context: EffectContext, payload: Local) -> Back:
@@ -356,7 +356,7 @@ def test_what_is_defined_wrongly_is_refused_at_once() -> None:
         outbox.handlers("mail", guarantee="keyed")
     with pytest.raises(ConfigurationError, match="defined twice"):
         outbox.declare("send", resource="mail", payload=Mail)
-    with pytest.raises(ConfigurationError, match="do not pass through JSON"):
+    with pytest.raises(ConfigurationError, match="cannot be represented in JSON"):
         outbox.declare("other", resource="mail", payload=Mail | Sent)  # type: ignore[arg-type]
 
 
@@ -401,7 +401,7 @@ async def test_a_claim_is_told_before_the_first_effect(tmp_path: Path) -> None:
 async def test_an_outbox_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
     outbox, send = mailing(Post())
     _, stranger = mailing(Post())
-    with pytest.raises(FencepostError, match="no node that runs"):
+    with pytest.raises(FencepostError, match="no running node"):
         await outbox.submit(send, Mail("a", 1))
     async with Embedded(tmp_path / "1", make=lambda: outbox) as cluster:
         await cluster.leader()
