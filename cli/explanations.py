@@ -27,7 +27,7 @@ def describe(code: str) -> dict[str, Any]:
     """``{"code", "title", "outcome", "exit_code", "text"}``."""
     title, text = EXPLANATIONS[code]
     # Some classes live with the part that raises them.
-    importlib.import_module("..transport.client_link", __package__)
+    importlib.import_module("..transport.client.link", __package__)
     importlib.import_module("..raft.effects.handlers", __package__)
     kind = all_errors().get(code, UsageProblem)
     return {

@@ -184,8 +184,9 @@ class Renderer:
 
     def error(self, error: FencepostError) -> None:
         """An error: its code, whether anything was committed, what each place answered, what to type next."""
+        explain = f"fencepost explain {error.code}"
         if self.machine:
-            body = {**error.as_dict(), "committed": committed(error), "exit_code": error.exit_code}
+            body = {**error.as_dict(), "explain": explain, "committed": committed(error), "exit_code": error.exit_code}
             self._err(dumps({"apiVersion": API_VERSION, "kind": "Error", "error": body}))
             return
         title = self.style(f"error {error.code}", "1;31", sys.stderr)
@@ -197,6 +198,8 @@ class Renderer:
             self._err(f"  {_COMMITTED[committed(error)]}")
         if error.next_step:
             self._err(f"  {error.next_step}")
+        if explain not in error.next_step:
+            self._err(f"  see: {explain}")
 
     # -- streams ------------------------------------------------------------------------------------
 

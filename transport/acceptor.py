@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from ..raft.core.errors import Busy, ConfigurationError
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
@@ -20,6 +22,7 @@ from .ratelimit import RateLimitedLog
 _BACKLOG = 1024
 _ACCEPTS_PER_TURN = 32
 _PAUSE_S = 0.1
+CLOSE_TIMEOUT_S = 2.0
 
 
 class Acceptor:
@@ -31,32 +34,34 @@ class Acceptor:
         port_kind: str,
         make: Callable[[], asyncio.Protocol],
         refusal: Callable[[Busy], bytes],
-        log: RateLimitedLog,
+        log: Any,
         resolver: Resolver | None,
     ) -> None:
         self.sockets: list[socket.socket] = []
         self._listen = listen
-        self._host, self._port = parse_address(listen)
-        self._kind = port_kind
+        self.kind = port_kind
         self._make = make
         self._refusal = refusal
-        self._log = log
+        self.log = RateLimitedLog(time.monotonic, log=log)
         self._resolver = resolver if resolver is not None else ThreadResolver()
         self._connecting: set[asyncio.Task[None]] = set()
 
     @property
     def address(self) -> str:
         """``host:port`` as bound; the real port where 0 was asked for."""
-        return format_address(self._host, self.sockets[0].getsockname()[1]) if self.sockets else self._listen
+        if not self.sockets:
+            return self._listen
+        return format_address(parse_address(self._listen)[0], self.sockets[0].getsockname()[1])
 
     async def start(self) -> None:
         """Bind and accept. Raises :class:`ConfigurationError` when the address is not available."""
+        name, port = parse_address(self._listen)
         try:
-            self._bind([host for host, _ in await self._resolver.resolve(self._host, self._port)])
+            self._bind([host for host, _ in await self._resolver.resolve(name, port)], port)
         except OSError as error:
             await self.close()
             raise ConfigurationError(
-                f"cannot listen on {self._listen} ({self._kind} port): {describe_failure(error)}",
+                f"cannot listen on {self._listen} ({self.kind} port): {describe_failure(error)}",
                 tried=[f"{self._listen}  {error}"],
                 next_step="stop the program that uses the address, or choose another one in the configuration",
             ) from error
@@ -64,10 +69,10 @@ class Acceptor:
             listening.setblocking(False)
             self._watch(listening)
 
-    def _bind(self, hosts: list[str]) -> None:
+    def _bind(self, hosts: list[str], port: int) -> None:
         for host in hosts:
             try:
-                family, _, _, _, address = socket.getaddrinfo(host, self._port, flags=socket.AI_NUMERICHOST)[0]
+                family, _, _, _, address = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST)[0]
                 self.sockets.append(socket.create_server(address, family=family, backlog=_BACKLOG))
             except OSError as error:
                 # "localhost" resolves to ::1 also where IPv6 is disabled.
@@ -83,6 +88,10 @@ class Acceptor:
         if self._connecting:
             await asyncio.wait(self._connecting)
 
+    async def _wait_closed(self, endings: list[asyncio.Future[None]]) -> None:
+        if endings and (await asyncio.wait(endings, timeout=CLOSE_TIMEOUT_S))[1]:
+            self.log.warning("close_deadline_passed", port=self.kind)
+
     def _watch(self, listening: socket.socket) -> None:
         if listening in self.sockets:
             asyncio.get_running_loop().add_reader(listening.fileno(), self._accept, listening)
@@ -96,12 +105,12 @@ class Acceptor:
                 return
             except OSError as error:
                 # The socket stays readable, so the loop would spin without a pause.
-                self._log.warning("accept_failed", port=self._kind, reason=describe_failure(error))
+                self.log.warning("accept_failed", port=self.kind, reason=describe_failure(error))
                 loop.remove_reader(listening.fileno())
                 loop.call_later(_PAUSE_S, self._watch, listening)
                 return
             accepted.setblocking(False)
-            if accepted.fileno() >= ceiling(self._kind):
+            if accepted.fileno() >= ceiling(self.kind):
                 self._refuse(accepted)
             else:
                 task = loop.create_task(self._connect(accepted))
@@ -120,7 +129,7 @@ class Acceptor:
             f"too many connections for the server's limit of {open_files_limit()} open files",
             next_step="use fewer connections, or raise the server's limit (ulimit -n, LimitNOFILE)",
         )
-        self._log.warning("open_files_limit_reached", port=self._kind, reason=error.message, next_step=error.next_step)
+        self.log.warning("open_files_limit_reached", port=self.kind, reason=error.message, next_step=error.next_step)
         with accepted, suppress(OSError):
             accepted.send(self._refusal(error))
             accepted.recv(1 << 16)  # Closing with unread data resets the connection, which may discard the refusal.

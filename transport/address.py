@@ -61,12 +61,8 @@ Lookup = Callable[[str, int], list[tuple[str, int]]]
 
 
 def _lookup(host: str, port: int) -> list[tuple[str, int]]:
-    found: list[tuple[str, int]] = []
-    for _family, _kind, _protocol, _name, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
-        numeric = (str(address[0]), int(address[1]))
-        if numeric not in found:
-            found.append(numeric)
-    return found
+    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys((str(address[0]), int(address[1])) for *_, address in found))
 
 
 class ThreadResolver:

@@ -109,9 +109,6 @@ class FramedConnection(asyncio.Protocol):
         if decoder.failure is not None:
             self.invalid(decoder.failure)
 
-    def eof_received(self) -> bool | None:
-        return None
-
     def pause_writing(self) -> None:
         self.full = True
         self.overflowed()

@@ -90,21 +90,7 @@ class LocalNode(NamedTuple):
 
 
 def hello_to_peer(local: LocalNode, to_node_id: str) -> Hello:
-    return Hello(
-        version=PEER_VERSION,
-        role=PEER,
-        cluster_id=local.cluster_id,
-        incarnation=local.incarnation,
-        node_id=local.node_id,
-        instance_id=local.instance_id,
-        to_node_id=to_node_id,
-        client_address=local.client_address,
-        bootstrap_digest=local.bootstrap_digest,
-        boot=local.boot,
-        process=local.process,
-        state_digests=True,
-        clocks=True,
-    )
+    return Hello(role=PEER, to_node_id=to_node_id, **structs.asdict(welcome_to_peer(local)))
 
 
 def hello_of_client(cluster_id: str = "") -> Hello:
@@ -112,9 +98,9 @@ def hello_of_client(cluster_id: str = "") -> Hello:
 
 
 def welcome_to_peer(local: LocalNode) -> Welcome:
-    welcome = _welcome(local, PEER_VERSION)
     return structs.replace(
-        welcome,
+        welcome_to_client(local),
+        version=PEER_VERSION,
         bootstrap_digest=local.bootstrap_digest,
         boot=local.boot,
         process=local.process,
@@ -124,17 +110,8 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
 
 
 def welcome_to_client(local: LocalNode) -> Welcome:
-    return _welcome(local, CLIENT_VERSION)
-
-
-def _welcome(local: LocalNode, version: int) -> Welcome:
     return Welcome(
-        version=version,
-        cluster_id=local.cluster_id,
-        incarnation=local.incarnation,
-        node_id=local.node_id,
-        instance_id=local.instance_id,
-        client_address=local.client_address,
+        CLIENT_VERSION, local.cluster_id, local.incarnation, local.node_id, local.instance_id, local.client_address
     )
 
 

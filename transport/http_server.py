@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
 from typing import Any, NamedTuple, cast
@@ -20,7 +19,6 @@ from ..raft.logs import get_logger
 from .acceptor import Acceptor
 from .address import Resolver
 from .http_problem import HttpAnswer, problem, problem_of
-from .ratelimit import RateLimitedLog
 
 HEAD_BYTES_MAX = 16 << 10
 """Request line and headers of one request."""
@@ -31,7 +29,6 @@ UNREAD_BYTES_MAX = 1 << 20
 REQUEST_TIMEOUT_S = 10.0
 """How long a request may take to arrive, from its first byte; and an answer to be read."""
 IDLE_TIMEOUT_S = 60.0
-CLOSE_TIMEOUT_S = 2.0
 LINGER_S = 2.0
 """How long what a refused client still sends is thrown away: closing on it would take the refusal from it, too."""
 
@@ -305,8 +302,7 @@ class HttpServer(Acceptor):
         self.body_bytes_max = body_bytes_max
         self._connections_max = connections_max
         self._connections: dict[_Connection, None] = {}
-        log = RateLimitedLog(time.monotonic, log=_LOG)
-        super().__init__(listen, "http", lambda: _Connection(self), _refusal, log, resolver)
+        super().__init__(listen, "http", lambda: _Connection(self), _refusal, _LOG, resolver)
 
     @property
     def exposed(self) -> bool:
@@ -319,18 +315,13 @@ class HttpServer(Acceptor):
         connections = list(self._connections)
         for connection in connections:
             connection.abort()
-        try:
-            async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                for connection in connections:
-                    await connection.over
-        except TimeoutError:
-            _LOG.warning("close_deadline_passed", port="http")
+        await self._wait_closed([connection.over for connection in connections])
 
     def entered(self, connection: Any) -> None:
         if len(self._connections) >= self._connections_max:
             # An idle one goes first: whoever keeps sockets open must not keep a probe out.
             victim = next((each for each in self._connections if each.idle), connection)
-            self._log.warning("connection_limit_reached", port="http", limit=self._connections_max)
+            self.log.warning("connection_limit_reached", port="http", limit=self._connections_max)
             victim.abort()
             self.left(victim)
             if victim is connection:

@@ -7,28 +7,24 @@ closed when it stops reading its answers: it can slow itself, not the node (scen
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid, HandshakeRefused
+from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from .address import Resolver, dialable
 from .codec import (
     FrameType,
     Hello,
     encode_answers,
-    encode_refuse,
     encode_reply,
     encode_reply_error,
-    encode_welcome,
 )
 from .framing import BODY_BYTES_MAX, TRUNCATED
 from .handshake import LocalNode, check_client_hello, welcome_to_client
 from .oversized import HEAD_BYTES, split_oversized
-from .ratelimit import RateLimitedLog
-from .server import AcceptedConnection, ConnectionTable, Port
+from .server import AcceptedConnection, Port
 
 CONNECTIONS_MAX = 1024
 UNANSWERED_MAX = 16_384
@@ -52,8 +48,8 @@ _HELLO = int(FrameType.HELLO)
 class ClientConnection(AcceptedConnection):
     """One client, as the node sees it (:class:`fencepost.raft.ports.Connection`)."""
 
-    def __init__(self, server: ConnectionTable, listener: ClientListener) -> None:
-        super().__init__(server)
+    def __init__(self, listener: ClientListener) -> None:
+        super().__init__(listener)
         self._listener = listener
         self._handler = listener.handler
         self._unanswered = 0
@@ -98,20 +94,10 @@ class ClientConnection(AcceptedConnection):
 
     def _greet(self, hello: Hello) -> None:
         local = self._listener.node
-        try:
-            check_client_hello(local, hello)
-        except HandshakeRefused as error:
-            self._server.log.warning(
-                "client_refused", remote=self.remote_address(), reason=error.message, next_step=error.next_step
-            )
-            self.write(encode_refuse(error))
-            self.finish(error.message)
-            return
-        self._server.admitted(self)
-        self.shaken_hands()
-        self._decoder.head_bytes = HEAD_BYTES
         local = local._replace(client_address=dialable(local.client_address, self.local_address()))
-        self.write(encode_welcome(welcome_to_client(local)))
+        self.handshake(hello, lambda hello: check_client_hello(local, hello), welcome_to_client(local))
+        if self.known:
+            self._decoder.head_bytes = HEAD_BYTES
 
     def _room_for(self, requests: list[SubmitRequest] | list[ProposeRequest]) -> bool:
         unanswered = self._unanswered + len(requests)
@@ -128,16 +114,6 @@ class ClientConnection(AcceptedConnection):
             ]
         )  # fmt: skip
         return False
-
-    def invalid(self, error: FrameInvalid) -> None:
-        self._server.log.warning(
-            "frame_invalid",
-            port="client",
-            remote=self.remote_address(),
-            reason=error.message,
-            next_step=error.next_step,
-        )
-        super().invalid(error)
 
     def overflowed(self) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -164,7 +140,8 @@ class ClientConnection(AcceptedConnection):
         self._server.log.warning("client_does_not_read", remote=self.remote_address())
         self.abort("the client does not read its answers")
 
-    def gone(self) -> None:
+    def ended(self) -> None:
+        super().ended()
         self._unsent.clear()
         if self.known:
             self._handler.closed(self)
@@ -241,7 +218,7 @@ def _sendable(message: str) -> str:
     return message[:65_536].encode(errors="backslashreplace").decode()
 
 
-class ClientListener:
+class ClientListener(Port):
     """Accepts clients on ``listen`` and gives their requests to ``handler``.
 
     ``node`` is what clients are told about this node. The limits are those of the constants above:
@@ -267,38 +244,14 @@ class ClientListener:
         self.node = node
         self.unanswered_max = unanswered_max
         self.unread_bytes_max = unread_bytes_max
-        self._listen = listen
-        self._resolver = resolver
-        self._log = log
-        self._limits = {
-            "most": connections_max,
-            "handshake_sweeps": handshake_sweeps,
-            "silent_sweeps": silent_sweeps,
-        }
-        self._sweep_s = sweep_s
-        self._port: Port | None = None
-
-    async def start(self) -> None:
-        """Bind and accept. Raises :class:`ConfigurationError` when the address cannot be had."""
-        loop = asyncio.get_running_loop()
-        table = ConnectionTable(
-            sweep_s=self._sweep_s, log=RateLimitedLog(loop.time, log=self._log), port_kind="client", **self._limits
+        super().__init__(
+            listen,
+            "client",
+            lambda: ClientConnection(self),
+            most=connections_max,
+            sweep_s=sweep_s,
+            handshake_sweeps=handshake_sweeps,
+            silent_sweeps=silent_sweeps,
+            log=log,
+            resolver=resolver,
         )
-        port = Port(self._listen, lambda server: ClientConnection(server, self), table, resolver=self._resolver)
-        await port.start()
-        self._port = port
-
-    @property
-    def address(self) -> str:
-        """``host:port`` as bound; the real port where 0 was asked for."""
-        return self._listen if self._port is None else self._port.address
-
-    @property
-    def connections(self) -> int:
-        """How many connections are open, handshake done or not."""
-        return 0 if self._port is None else len(self._port.table.connections)
-
-    async def close(self) -> None:
-        """Stop accepting and close every connection. Bounded; may be called twice."""
-        if self._port is not None:
-            await self._port.close()

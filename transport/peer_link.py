@@ -1,25 +1,23 @@
-"""The link to one peer: dialled for ever, one task, two bounded lanes, deadlines of its own.
+"""The outgoing link to one peer: one task that keeps dialling, and bounded queues.
 
-Nothing is shared between links but the loop, so that a peer that is silent, slow or gone costs the
-others nothing (scenario S35).
+Links share only the event loop, so a slow or dead peer does not delay the others.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from ..raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
 from ..raft.logs import get_logger
-from ..raft.ports import Clock, PeerHandler, Randomness
-from .address import Resolver, describe_failure, parse_address
+from ..raft.ports import PeerHandler, Randomness
+from .address import Resolver, describe_failure
 from .backoff import Backoff
-from .codec import MESSAGE_TYPES, FrameType, Hello, Welcome, encode_hello, error_of
+from .codec import MESSAGE_TYPES, FrameType, Hello, Welcome, error_of
 from .connection import FramedConnection
+from .dialling import OutgoingConnection, dial
 from .outgoing import OutgoingLanes, Wire
-
-_WELCOME = int(FrameType.WELCOME)
-_REFUSE = int(FrameType.REFUSE)
 
 _log = get_logger("fencepost.transport")
 
@@ -77,19 +75,14 @@ class LinkOwner(Protocol):
         """What was sent to the peer may be lost."""
 
 
-class DialledConnection(FramedConnection):
+class DialledConnection(OutgoingConnection):
     """The outgoing connection of a link: after the handshake it carries this node's messages, and the
     peer's where that has no link of its own."""
 
     def __init__(self, link: PeerLink) -> None:
-        super().__init__()
+        super().__init__(link.owner.hello_to(link.peer), link.limits.write_buffer_bytes)
         self._link = link
         self.lanes = link.limits.lanes(self)
-        self.ready: asyncio.Future[None] = self._loop.create_future()
-
-    def opened(self) -> None:
-        self.limit_writes(self._link.limits.write_buffer_bytes)
-        self.write(encode_hello(self._link.owner.hello_to(self._link.peer)))
 
     def received(self, frame_type: int, body: Any) -> None:
         if self.ready.done():
@@ -97,32 +90,15 @@ class DialledConnection(FramedConnection):
                 raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place on a dialled connection")
             self._link.owner.handler.receive(self._link.peer, body)
             return
-        if frame_type not in (_WELCOME, _REFUSE):
-            raise FrameInvalid(f"a {FrameType(frame_type).name} frame before the handshake")
-        if frame_type == _REFUSE:
-            error = error_of(body)
-            self._fail(error)
-            self._link.owner.told(error)
-            return
-        try:
-            self._link.owner.welcomed(self._link.peer, body, self)
-        except FencepostError as error:
-            self._fail(error)
-            return
+        self.handshake(frame_type, body, self._welcomed)
+        if frame_type == FrameType.REFUSE:
+            self._link.owner.told(error_of(body))
+
+    def _welcomed(self, body: Welcome) -> None:
+        self._link.owner.welcomed(self._link.peer, body, self)
         self._link.client_address = body.client_address
         self._link.takes_digests = body.state_digests
         self._link.takes_clocks = body.clocks
-        self.shaken_hands()
-        self.ready.set_result(None)
-
-    def invalid(self, error: FrameInvalid) -> None:
-        self._fail(error)
-
-    def _fail(self, error: FencepostError) -> None:
-        if not self.ready.done():
-            self.ready.set_exception(error)
-            self.ready.exception()
-        self.abort(error.message)
 
     def drained(self) -> None:
         self.lanes.drained()
@@ -131,9 +107,7 @@ class DialledConnection(FramedConnection):
         self.lanes.ponged(number)
 
     def ended(self) -> None:
-        if not self.ready.done():
-            self.ready.set_exception(TransportError(f"connection lost in the handshake ({self.why})"))
-            self.ready.exception()
+        super().ended()
         self._link.lost(self)
 
 
@@ -147,7 +121,7 @@ class PeerLink:
         owner: LinkOwner,
         *,
         limits: PeerLimits,
-        clock: Clock,
+        now_ns: Callable[[], int],
         randomness: Randomness,
         resolver: Resolver,
     ) -> None:
@@ -163,11 +137,10 @@ class PeerLink:
         """Usable: the handshake is done and the connection stands."""
         self.dropped = 0
         self.last_error = ""
-        self._clock = clock
+        self._now = now_ns
         self._resolver = resolver
-        self._since_ns = clock.monotonic_ns()
+        self._since_ns = now_ns()
         self._backoff = Backoff(randomness, first_s=limits.backoff_first_s, most_s=limits.backoff_most_s)
-        self._dialling: DialledConnection | None = None
         self._hurry = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -235,7 +208,11 @@ class PeerLink:
             while True:
                 self._hurry.clear()
                 try:
-                    connection = await self._dial()
+                    # An invalid address from a membership change counts as a peer that is down.
+                    connection = await dial(
+                        self.address, lambda: DialledConnection(self), self._resolver, self.limits.connect_timeout_s
+                    )
+                    self._connected(connection)
                 except (OSError, TimeoutError, FencepostError) as error:
                     self._failed(error)
                 else:
@@ -249,42 +226,14 @@ class PeerLink:
                 except TimeoutError:
                     pass  # The back-off is over.
         finally:
-            for connection_left in (self.connection, self._dialling):
-                if connection_left is not None:
-                    connection_left.abort("this node is closing")
-
-    async def _dial(self) -> DialledConnection:
-        """One attempt. The name is resolved anew each time (scenario S39)."""
-        loop = asyncio.get_running_loop()
-        # Parsed here: an address that came with a change of members may be none, and that is a peer
-        # that is down, too.
-        name, number = parse_address(self.address)
-        failure: OSError = OSError(f"{name} has no address")
-        async with asyncio.timeout(self.limits.connect_timeout_s):
-            for host, port in await self._resolver.resolve(name, number):
-                try:
-                    _, connection = await loop.create_connection(lambda: DialledConnection(self), host, port)
-                except OSError as error:
-                    failure = error
-                    continue
-                self._dialling = connection
-                try:
-                    await connection.ready
-                except BaseException:
-                    # Out of time or cancelled as well: the socket must not outlive the attempt.
-                    connection.abort("the handshake was given up")
-                    raise
-                finally:
-                    self._dialling = None
-                self._connected(connection)
-                return connection
-        raise failure
+            if self.connection is not None:
+                self.connection.abort("this node is closing")
 
     def _connected(self, connection: DialledConnection) -> None:
         if connection.closed:
             raise TransportError(f"connection lost ({connection.why})")
         self.connection = connection
-        self._since_ns = self._clock.monotonic_ns()
+        self._since_ns = self._now()
         self.last_error = ""
         _log.info("peer_connected", peer=self.peer, address=self.address)
 
@@ -301,7 +250,7 @@ class PeerLink:
         if connection is not self.connection:
             return
         self.connection = None
-        self._since_ns = self._clock.monotonic_ns()
+        self._since_ns = self._now()
         self.dropped += connection.lanes.clear()
         self.last_error = f"connection lost ({connection.why})"
         _log.info("peer_lost", peer=self.peer, address=self.address, reason=connection.why)

@@ -1,22 +1,20 @@
-"""What arrives at the peer port: the connections that peers dialled, and the way back on them.
+"""Connections that peers dialled.
 
-A node sends on what it dialled. A peer whose address it does not have it cannot dial, though that
-peer may have good reason to talk to it: a node that joins, or one that was away while others joined,
-is reached by members it has never heard of. Their questions are answered on the connection on which
-they came.
+A node normally sends on the connection that it dialled. A joining or lagging node does not know every address yet, so
+it answers such peers on their own connection.
 """
 
 from __future__ import annotations
 
 from typing import Any, Protocol
 
-from ..raft.core.errors import FencepostError, FrameInvalid
+from ..raft.core.errors import FrameInvalid
 from ..raft.ports import PeerHandler
-from .codec import MESSAGE_TYPES, FrameType, Hello, encode_refuse, encode_welcome
+from .codec import MESSAGE_TYPES, FrameType, Hello
 from .handshake import LocalNode, welcome_to_peer
 from .outgoing import OutgoingLanes
 from .peer_link import PeerLimits
-from .server import AcceptedConnection, ConnectionTable
+from .server import AcceptedConnection, Port
 
 _HELLO = int(FrameType.HELLO)
 
@@ -39,7 +37,7 @@ class ArrivalOwner(Protocol):
 class PeerConnection(AcceptedConnection):
     """A connection that a peer dialled: its messages to this node."""
 
-    def __init__(self, server: ConnectionTable, owner: ArrivalOwner, limits: PeerLimits) -> None:
+    def __init__(self, server: Port, owner: ArrivalOwner, limits: PeerLimits) -> None:
         super().__init__(server)
         self._owner = owner
         self._receive = owner.handler.receive
@@ -61,22 +59,13 @@ class PeerConnection(AcceptedConnection):
             raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place on the peer port")
 
     def _greet(self, hello: Hello) -> None:
-        try:
-            self._owner.greeted(hello)
-        except FencepostError as error:
-            self._server.log.warning(
-                "peer_refused", remote=self.remote_address(), reason=error.message, next_step=error.next_step
-            )
-            self.write(encode_refuse(error))
-            self.finish(error.message)
+        self.handshake(hello, self._owner.greeted, welcome_to_peer(self._owner.node))
+        if not self.known:
             return
         self.peer = hello.node_id
         self.client_address = hello.client_address
         self.takes_digests = hello.state_digests
         self.takes_clocks = hello.clocks
-        self._server.admitted(self)
-        self.shaken_hands()
-        self.write(encode_welcome(welcome_to_peer(self._owner.node)))
         self._owner.arrived(self)
 
     # -- the way back -------------------------------------------------------------------------------
@@ -109,17 +98,8 @@ class PeerConnection(AcceptedConnection):
 
     # -- ends ---------------------------------------------------------------------------------------
 
-    def invalid(self, error: FrameInvalid) -> None:
-        self._server.log.warning(
-            "frame_invalid",
-            port="peer",
-            remote=self.remote_address(),
-            reason=error.message,
-            next_step=error.next_step,
-        )
-        super().invalid(error)
-
-    def gone(self) -> None:
+    def ended(self) -> None:
+        super().ended()
         if self._lanes is not None:
             self._lanes.clear()
             self._owner.link_broke(self.peer)

@@ -26,16 +26,7 @@ from .connection import FramedConnection
 from .handshake import AlreadyRunning, LocalNode, hello_to_peer
 from .peer_link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .peer_port import PeerConnection
-from .ratelimit import RateLimitedLog
-from .server import ConnectionTable, Port
-
-
-class _SystemClock:
-    def monotonic_ns(self) -> int:
-        return time.monotonic_ns()
-
-    def time_ns(self) -> int:
-        return time.time_ns()
+from .server import Port
 
 
 class PeerTransport:
@@ -74,13 +65,21 @@ class PeerTransport:
         self._addresses: dict[str, str] = {}
         self._name(peers)
         self._randomness = randomness if randomness is not None else SystemRandomness()
-        self._clock: Clock = clock if clock is not None else _SystemClock()
+        self._now = clock.monotonic_ns if clock is not None else time.monotonic_ns
         self._resolver = resolver if resolver is not None else ThreadResolver()
-        self._limits = limits if limits is not None else PeerLimits()
+        self._limits = limits = limits if limits is not None else PeerLimits()
         self._on_failure = on_failure
-        self._listen = listen
-        self._log = log
-        self._port: Port | None = None
+        self._port: Port = Port(
+            listen,
+            "peer",
+            lambda: PeerConnection(self._port, self, self._limits),
+            most=limits.connections_max,
+            sweep_s=limits.ping_s,
+            handshake_sweeps=limits.handshake_sweeps,
+            silent_sweeps=limits.missed_pings_max + 1,
+            log=log,
+            resolver=self._resolver,
+        )
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []
         """Connections to former peers, until what was written has gone out."""
@@ -137,22 +136,10 @@ class PeerTransport:
 
         Raises :class:`ConfigurationError` when the listening address cannot be had.
         """
-        loop = asyncio.get_running_loop()
-        limits = self._limits
-        table = ConnectionTable(
-            most=limits.connections_max,
-            sweep_s=limits.ping_s,
-            handshake_sweeps=limits.handshake_sweeps,
-            silent_sweeps=limits.missed_pings_max + 1,
-            log=RateLimitedLog(loop.time, log=self._log),
-            port_kind="peer",
-        )
-        port = Port(self._listen, lambda server: PeerConnection(server, self, limits), table, resolver=self._resolver)
-        await port.start()
-        self._port = port
+        await self._port.start()
         for peer, address in self._addresses.items():
             self._dial(peer, address)
-        self._timer = loop.call_later(limits.ping_s, self._sweep)
+        self._sweep()
 
     def _dial(self, peer: str, address: str) -> PeerLink:
         link = PeerLink(
@@ -160,7 +147,7 @@ class PeerTransport:
             address,
             self,
             limits=self._limits,
-            clock=self._clock,
+            now_ns=self._now,
             randomness=self._randomness,
             resolver=self._resolver,
         )
@@ -205,13 +192,12 @@ class PeerTransport:
         if tasks:
             # They only abort their sockets; the bound is for what should not happen.
             await asyncio.wait(tasks, timeout=2.0)
-        if self._port is not None:
-            await self._port.close()
+        await self._port.close()
 
     @property
     def address(self) -> str:
         """``host:port`` as bound; the real port where 0 was asked for."""
-        return self._listen if self._port is None else self._port.address
+        return self._port.address
 
     def links(self) -> dict[str, LinkStatus]:
         """The state of the link to every peer."""
@@ -252,7 +238,7 @@ class PeerTransport:
             known.retired = (known.retired | set(before)) - set(self._addresses)
         else:
             known.retired = frozenset(retired)
-        if self._port is None:
+        if self._timer is None:
             return  # ``start`` dials them.
         stopped = {
             peer: self._hang_up(link)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...raft.core.errors import FencepostError, NoEndpoint, NoLeader
+from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
 from ...resources.common.settings import DURATION, format_duration
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..output import Column, Renderer
@@ -271,9 +271,9 @@ def _timing_text(timing: Mapping[str, int]) -> str:
 
 
 def require_answer(answers: Mapping[str, Any]) -> None:
-    """Raise NoEndpoint if every answer is an error."""
+    """Raise Busy or NoEndpoint if every answer is an error."""
     if all(isinstance(answer, FencepostError) for answer in answers.values()):
-        raise NoEndpoint(
+        raise next((answer for answer in answers.values() if isinstance(answer, Busy)), None) or NoEndpoint(
             "no node could be reached; nothing was sent",
             tried=_tried(answers),
             next_step="check --endpoints, and that the nodes run",
@@ -284,6 +284,8 @@ def require_leader(answers: Mapping[str, Any]) -> dict[str, Any]:
     """The summary of the answers. Raises NoEndpoint or NoLeader."""
     require_answer(answers)
     body = summarise(answers)
+    if body["leader"] and isinstance(refusal := answers.get(body["leader"]["address"]), Busy):
+        raise refusal
     if body["leader"] is None or body["leader"]["gone"]:
         raise NoLeader(
             "no leader, and nothing can be committed until there is one",

@@ -279,4 +279,5 @@ def _show_summary(session: Session, summary: Summary) -> None:
     error = summary.first_error
     footer += [f"  {line}" for line in error.tried] if error is not None else []
     footer += [f"  {error.next_step}"] if error is not None and error.next_step else []
+    footer += sorted({f"see: fencepost explain {problem['code']}" for problem in summary.problems})
     session.render.show("BulkSummary", body, columns, footer=footer)

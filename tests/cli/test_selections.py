@@ -59,12 +59,15 @@ def test_cancel_goes_backwards_and_filters_what_an_older_node_does_not(cluster):
         (("discard", "-n", "1", "--after-index", "2", "--yes"), 0, ["a2"]),
         (("discard", "-Xy", "--note", "x"), 0, ["-Xy"]),
         (("resolve", "--all", "--as", "done", "--note", "x", "--yes"), 0, ["b1"]),
+        (("resolve", "--state", "retry-wait", "--as", "failed", "--note", "x", "--yes"), 0, ["c1"]),
+        (("resolve", "c1", "--as", "done", "--note", "x", "--dry-run"), 6, []),
         (("resolve", "--state", "dead", "--as", "done", "--note", "x", "--yes"), 0, ["a1", "a2", "a3"]),
     ],
 )
 def test_only_what_was_selected_and_confirmed_is_sent(cluster, arguments, code, expected):
     add(cluster, "dead", "a1", "a2", "a3")
     add(cluster, "in-doubt", "b1")
+    add(cluster, "retry-wait", "c1")
     assert (command(cluster, *arguments).exit_code, sent(cluster)) == (code, expected)
 
 

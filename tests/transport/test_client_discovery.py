@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from fencepost import Busy, Client, Command, CommandInvalid, NoEndpoint, OutcomeUnknown
+from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown
 from fencepost.raft.outbox.codec import decode_submission
 from fencepost.transport.codec import encode_refuse
 
@@ -118,5 +118,5 @@ async def test_the_reason_of_a_full_node_reaches_the_caller():
     server = await asyncio.get_running_loop().create_server(Full, "127.0.0.1", 0)
     async with server, client_of(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
         for ask in (client.call("status", {}), client.cancel("a"), client.submit(command(), timeout_s=0.01)):
-            with pytest.raises(NoEndpoint, match="too many connections"):
+            with pytest.raises(Busy, match="too many connections"):
                 await ask

@@ -33,7 +33,7 @@ async def test_threads_share_one_connection_and_get_their_own_answers():
         client = SyncClient([node.address])
         answers = await asyncio.gather(*(asyncio.to_thread(client.submit, command(name)) for name in names))
         assert [node.ledger.effects[answer.index - 1] for answer in answers] == names
-        assert node.listener.connections == 1
+        assert len(node.listener.connections) == 1
         del client
         await node.changes.until(lambda: node.gone, "a dropped client disconnects")
 

@@ -100,7 +100,7 @@ async def test_idle_strangers_make_room_for_clients() -> None:
         idle = [await RawClient.to(node.address) for _ in range(40)]
         async with Client([node.address]) as client:
             assert (await client.submit(command())).index == 1
-            assert node.listener.connections <= 8
+            assert len(node.listener.connections) <= 8
             # The first of them had to go.
             await idle[0].until_closed()
         for raw in idle:
@@ -220,7 +220,7 @@ async def test_closing_does_not_wait_for_anyone() -> None:
     idle[1].send(HELLO[:5])
     async with asyncio.timeout(DEADLINE_S):
         await node.listener.close()
-        assert node.listener.connections == 0
+        assert len(node.listener.connections) == 0
         assert len(node.gone) == 1
         await node.listener.close()
         for raw in idle:

@@ -531,13 +531,12 @@ async def test_a_port_that_closes_while_somebody_comes_loses_no_socket(turns: in
 async def test_who_comes_in_after_the_port_has_closed_is_closed_too() -> None:
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {})
     await transport.start()
-    assert transport._port is not None
-    late = PeerConnection(transport._port.table, transport, LIMITS)
+    late = PeerConnection(transport._port, transport, LIMITS)
     await transport.close()
     wire = FakeTransport()
     late.connection_made(wire)
     assert wire.aborted
-    assert transport._port.table.connections == set()
+    assert transport._port.connections == set()
 
 
 async def test_closing_in_the_middle_of_a_dial() -> None:

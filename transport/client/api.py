@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
-from types import TracebackType
 from typing import Any
 from uuid import UUID
 
@@ -17,6 +17,7 @@ from ..backoff import SystemRandomness
 from .bulk import submit_window
 from .calls import call_any, call_each, call_leader, call_one
 from .engine import Engine
+from .link import ClientOptions
 from .loops import Engines
 from .reroutes import Reroutes
 from .search import SWEEP_S
@@ -27,11 +28,10 @@ class Client:
     the leader; another loop, thread or forked process gets its own.
 
     ``endpoints`` are client addresses (``host:port``), one or more, of any nodes; the other members
-    are learned from them. ``cluster_id`` empty takes any cluster. Times are in seconds.
-    Every ``sweep_s`` the client looks for silence, and a
-    node that owes answers and says nothing four times running is given up. ``unreachable_after_s``
-    ends submissions with :class:`NoEndpoint` when no endpoint at all could be reached for so long; without
-    it they wait for their timeout, as a cluster that restarts wants. Use it as an async context manager::
+    are learned from them. An empty ``cluster_id`` accepts any cluster. Times are in seconds. A connection with
+    pending requests is dropped after four silent intervals of ``sweep_s``. With ``unreachable_after_s``, submissions
+    fail once no endpoint has been reachable for that long; by default they wait for their timeout, which lets a
+    cluster restart. Use it as an async context manager::
 
         async with Client(["127.0.0.1:7101", "127.0.0.1:7102"]) as client:
             answer = await client.submit(Command("op-1", "ledger", "credit", "", b"{}"))
@@ -57,25 +57,20 @@ class Client:
             raise ConfigurationError("no endpoint given", next_step="--endpoints host:port[,host:port...]")
         self._timeout_s = timeout_s
         addresses = list(endpoints)
-        self._engines = Engines(
-            lambda: Engine(
-                addresses,
-                cluster_id=cluster_id,
-                connect_timeout_s=connect_timeout_s,
-                clock=clock,
-                randomness=randomness if randomness is not None else SystemRandomness(),
-                resolver=resolver if resolver is not None else ThreadResolver(),
-                sweep_s=sweep_s,
-                unreachable_after_s=unreachable_after_s,
-            )
-        )
+        now_ns = time.monotonic_ns if clock is None else clock.monotonic_ns
+
+        def make_engine() -> Engine:
+            # Each loop needs its own resolver, and each forked process its own random state.
+            random, names = randomness or SystemRandomness(), resolver or ThreadResolver()
+            options = ClientOptions(cluster_id, connect_timeout_s, now_ns, random, names, sweep_s, unreachable_after_s)
+            return Engine(addresses, options)
+
+        self._engines = Engines(make_engine)
 
     async def __aenter__(self) -> Client:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     async def close(self) -> None:
@@ -150,38 +145,37 @@ class Client:
     async def cancel(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None
     ) -> dict[str, Any]:
-        """Have a command not executed. ``definite`` in the answer says whether that is certain; else an attempt is
-        under way or may have been, and it is cancelled only where that one turns out not to have been applied.
+        """Cancel a command. If ``definite`` in the answer is false, an attempt may be running, and the command is
+        cancelled only if that attempt turns out not to have been applied.
 
         Raises :class:`NotFound`, :class:`WrongState` (it has ended, or is in doubt), :class:`NoLeader` or
         :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`.
         """
-        return await self._wish("cancel", {"id": id_text(operation_id), "note": note}, timeout_s)
+        return await self._operator_request("cancel", {"id": id_text(operation_id), "note": note}, timeout_s)
 
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: float | None = None
     ) -> dict[str, Any]:
-        """Have a dead letter tried again, under its id and at a new place in its lane. ``not_applied`` is your word
-        that no earlier attempt took effect. Where its resource says that it was applied, ``did`` is ``resolved`` and
-        its state ``succeeded``. Raises what :meth:`cancel` does."""
+        """Retry a dead letter under its id, at the end of its lane. ``not_applied`` asserts that no earlier attempt
+        took effect. If the resource reports it as applied, ``did`` is ``resolved``. Raises what :meth:`cancel` does."""
         parameters = {"id": id_text(operation_id), "note": note, "not_applied": not_applied}
-        return await self._wish("redrive", parameters, timeout_s)
+        return await self._operator_request("redrive", parameters, timeout_s)
 
     async def resolve(
         self, operation_id: str | UUID, outcome: str, *, note: str, result: str = "", timeout_s: float | None = None
     ) -> dict[str, Any]:
-        """Say what became of a command in doubt: ``outcome`` is ``done`` or ``failed``, ``note`` who looked and
-        where, ``result`` JSON of what is done. A dead letter can be ``done`` too. Raises what :meth:`cancel` does."""
+        """Record the outcome (``done`` or ``failed``) of a command in doubt. ``note`` says who checked and where;
+        ``result`` is JSON. A dead letter can be ``done`` too. Raises what :meth:`cancel` does."""
         parameters = {"id": id_text(operation_id), "as": outcome, "note": note, "result": result}
-        return await self._wish("resolve", parameters, timeout_s)
+        return await self._operator_request("resolve", parameters, timeout_s)
 
     async def discard(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None
     ) -> dict[str, Any]:
-        """Give a dead letter up for good. Raises what :meth:`cancel` does."""
-        return await self._wish("discard", {"id": id_text(operation_id), "note": note}, timeout_s)
+        """Discard a dead letter permanently. Raises what :meth:`cancel` does."""
+        return await self._operator_request("discard", {"id": id_text(operation_id), "note": note}, timeout_s)
 
-    async def _wish(self, what: str, parameters: dict[str, Any], timeout_s: float | None) -> dict[str, Any]:
+    async def _operator_request(self, what: str, parameters: dict[str, Any], timeout_s: float | None) -> dict[str, Any]:
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         asked = {**parameters, "timeout_s": limit_s}
         body = await self.call(f"command.{what}", asked, leader=True, timeout_s=limit_s, idempotent=what == "cancel")

@@ -27,18 +27,13 @@ def _check_open(engine: Engine) -> None:
 
 async def _link_of(engine: Engine, endpoint: Endpoint) -> ClientLink:
     _check_open(engine)
-    if endpoint.link is not None:
-        return endpoint.link
-    attempt = engine.search.connect(endpoint)
-    # Shared with whoever else waits for the same endpoint: waiting must not cancel it.
-    await asyncio.wait({attempt})
-    link = endpoint.live_link()
-    if link is None:
+    if endpoint.link is None:
+        # Other callers share the attempt, so waiting must not cancel it.
+        await asyncio.wait({engine.search.connect(endpoint)})
+    if endpoint.link is None:
         _check_open(engine)
-        if endpoint.refusal is not None:
-            raise endpoint.refusal
-        raise _NotReached
-    return link
+        raise endpoint.refusal or _NotReached
+    return endpoint.link
 
 
 async def _ask(engine: Engine, endpoint: Endpoint, method: str, parameters: dict[str, Any], idempotent: bool) -> Any:
@@ -87,7 +82,7 @@ async def call_one(
     except TimeoutError as error:
         raise _out_of_time(method, timeout_s, [endpoint.line()], idempotent) from error
     except (_NotReached, LinkLost) as error:
-        raise NoEndpoint(
+        raise endpoint.busy or NoEndpoint(
             f"{address} could not be reached: {endpoint.said}",
             tried=[endpoint.line()],
             next_step="start the node, or check the address",
@@ -135,8 +130,8 @@ async def call_leader(
     except TimeoutError as error:
         if sent and not idempotent:
             raise _out_of_time(method, timeout_s, engine.endpoints.tried(), idempotent) from error
-        raise NoLeader(
-            f"no leader answered {method} within {timeout_s:g} s{engine.endpoints.overload()}",
+        raise engine.endpoints.overload() or NoLeader(
+            f"no leader answered {method} within {timeout_s:g} s",
             tried=engine.endpoints.tried(),
             next_step="fencepost status",
         ) from error

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
-from ...raft.core.errors import FencepostError, HandshakeRefused
-from .link import Endpoint
+from ...raft.core.errors import Busy, FencepostError, HandshakeRefused
+from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
 """Given and learned ones together: hints come from outside, so they are bounded."""
@@ -14,12 +14,11 @@ ENDPOINTS_MAX = 64
 class Endpoints:
     """Those that were given, in their order, then those that were learned from the cluster."""
 
-    def __init__(self, addresses: Sequence[str], make: Callable[[str, bool], Endpoint]) -> None:
-        self._make = make
-        self._by_address: dict[str, Endpoint] = {}
-        for address in addresses:
-            if address not in self._by_address:
-                self._by_address[address] = make(address, True)
+    def __init__(self, addresses: Sequence[str], options: ClientOptions) -> None:
+        self._options = options
+        self._by_address = {address: Endpoint(address, options, listed=True) for address in addresses}
+        self.named: Endpoint | None = None
+        """The leader according to the last node that answered."""
         self.target = next(iter(self._by_address.values()))
         """The endpoint that is thought to lead."""
 
@@ -31,7 +30,7 @@ class Endpoints:
         endpoint = self._by_address.get(address)
         if endpoint is None and len(self._by_address) < ENDPOINTS_MAX:
             try:
-                endpoint = self._make(address, False)
+                endpoint = Endpoint(address, self._options, listed=False)
             except FencepostError:
                 return None
             self._by_address[address] = endpoint
@@ -62,9 +61,17 @@ class Endpoints:
             if endpoint is not None and known is other.target:
                 self.target = endpoint
 
-    def overload(self) -> str:
-        """For an error message: why a node turned the connection away, in parentheses; or empty."""
-        return next((f" ({each.address}: {each.said})" for each in self if each.overloaded and not each.link), "")
+    @property
+    def leader_is_full(self) -> bool:
+        return self.named is not None and self.named.busy is not None
+
+    def overload(self) -> Busy | None:
+        """The error to report if the leader, or every running node, has no capacity for this client."""
+        for each in [self.named] if self.any_up else [self.named, *self]:
+            if each is not None and each.busy is not None:
+                message = f"{each.address} refused the connection: {each.said}"
+                return Busy(message, tried=self.tried(), next_step=each.busy.next_step)
+        return None
 
     def rotation(self) -> list[Endpoint]:
         """Every endpoint once, beginning with the target."""

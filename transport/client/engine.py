@@ -19,21 +19,19 @@ What may happen to a request (docs/lifecycle.md)::
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
 from typing import Any
 
 from ...raft.core.errors import FencepostError, HandshakeRefused
-from ...raft.ports import Answer, AnswerStatus, Clock, ProposeRequest, Randomness, SubmitRequest
-from ..address import Resolver
+from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..codec import Welcome, encode_propose, encode_submit
 from ..handshake import check_welcome_to_client
-from .link import ClientLink
+from .link import ClientLink, ClientOptions
 from .requests import Request, closed_error, closing_of, expiry_of, failure_of, no_endpoint, refusal_of, too_late
 from .reroutes import Reroutes
-from .search import LATE_SWEEPS, SWEEP_S, LeaderSearch
+from .search import LATE_SWEEPS, LeaderSearch
 
 BATCH_BYTES_MAX = 2 * 1024 * 1024
 
@@ -46,25 +44,12 @@ _S = 1_000_000_000
 
 
 class Engine:
-    """The table of requests. Where they go is the search's to say (``client_search.py``)."""
+    """The table of requests. The search decides where they go."""
 
-    def __init__(
-        self,
-        addresses: Sequence[str],
-        *,
-        cluster_id: str,
-        connect_timeout_s: float,
-        clock: Clock | None,
-        randomness: Randomness,
-        resolver: Resolver,
-        sweep_s: float = SWEEP_S,
-        unreachable_after_s: float | None = None,
-    ) -> None:
-        self._sweep_s = sweep_s
-        self._unreachable_after_s = unreachable_after_s
+    def __init__(self, addresses: Sequence[str], options: ClientOptions) -> None:
+        self._options = options
         self._unreached_since_ns = 0
-        self._now = clock.monotonic_ns if clock is not None else time.monotonic_ns
-        self._randomness = randomness
+        self._now = options.now_ns
         self.closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._last_id = 0
@@ -76,20 +61,10 @@ class Engine:
         self._sweep_alarm = Alarm(self._now, self._sweep)
         self._look_at_ns = 0
         """When links are looked at next; a sweep may come earlier for a deadline."""
-        self._cluster_id = cluster_id
         self.reroutes = Reroutes()
         self._incarnation = 0
         """The highest in which the cluster was met."""
-        self.search = LeaderSearch(
-            addresses,
-            self,
-            cluster_id=cluster_id,
-            connect_timeout_s=connect_timeout_s,
-            now_ns=self._now,
-            randomness=randomness,
-            resolver=resolver,
-            wake=self._wake_alarm,
-        )
+        self.search = LeaderSearch(addresses, self, options, self._wake_alarm)
         self.endpoints = self.search.endpoints
 
     def learn_from(self, other: Engine) -> None:
@@ -189,8 +164,8 @@ class Engine:
                 )
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
-        """Nobody is followed who is left of a former incarnation, once a node of a later one was met."""
-        check_welcome_to_client(self._cluster_id, welcome, incarnation=self._incarnation)
+        """Drop links to older incarnations once we meet a newer one."""
+        check_welcome_to_client(self._options.cluster_id, welcome, incarnation=self._incarnation)
         link.incarnation = welcome.incarnation
         if welcome.incarnation > self._incarnation:
             self._incarnation = welcome.incarnation
@@ -269,7 +244,9 @@ class Engine:
             self.may_send()
             return
         request.tries += 1
-        at = self._now() + int(jittered_s(self._randomness, 0.01, min(0.02 * 2 ** min(request.tries, 6), 0.5)) * _S)
+        at = self._now() + int(
+            jittered_s(self._options.randomness, 0.01, min(0.02 * 2 ** min(request.tries, 6), 0.5)) * _S
+        )
         self._delayed.append((at, request))
         self._wake_alarm.set(at)
 
@@ -288,7 +265,7 @@ class Engine:
     def _watch(self, at_ns: int) -> None:
         """Sweep at ``at_ns`` at the latest, and look at links in the usual interval."""
         if self._sweep_alarm.at_ns == NEVER:
-            self._look_at_ns = self._now() + int(self._sweep_s * _S)
+            self._look_at_ns = self._now() + int(self._options.sweep_s * _S)
         self._sweep_alarm.set(min(at_ns, self._look_at_ns))
 
     def _sweep(self) -> None:
@@ -296,8 +273,8 @@ class Engine:
             return
         now = self._now()
         if now >= self._look_at_ns:
-            self._look_at_ns = now + int(self._sweep_s * _S)
-            self.search.sweep_links(self._sweep_s)
+            self._look_at_ns = now + int(self._options.sweep_s * _S)
+            self.search.sweep_links(self._options.sweep_s)
             late = False
             for request in self._table.values():
                 request.sweeps += 1
@@ -316,16 +293,16 @@ class Engine:
             self._sweep_alarm.set(next_at)
 
     def _give_up_if_unreachable(self, now: int) -> None:
-        if self._unreachable_after_s is None:
+        if self._options.unreachable_after_s is None:
             return
         if not self._waiting or self.endpoints.any_up:
             self._unreached_since_ns = 0
         elif not self._unreached_since_ns:
             self._unreached_since_ns = now
-        elif now - self._unreached_since_ns >= self._unreachable_after_s * _S:
+        elif now - self._unreached_since_ns >= self._options.unreachable_after_s * _S:
             for request in list(self._table.values()):
                 if not request.uncertain:
-                    self._fail(request, no_endpoint(f"for {self._unreachable_after_s:g} s", self.endpoints))
+                    self._fail(request, no_endpoint(f"for {self._options.unreachable_after_s:g} s", self.endpoints))
 
     # -- calls --------------------------------------------------------------------------------------
 

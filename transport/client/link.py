@@ -7,25 +7,35 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from ...raft.core.errors import Busy, CommandInvalid, FencepostError, FrameInvalid, HandshakeRefused, TransportError
 from ...raft.ports import Answer, Randomness
 from ..address import Resolver, describe_failure, parse_address
 from ..backoff import Backoff
-from ..codec import FrameType, Welcome, encode_call, encode_hello, error_of
-from ..connection import FramedConnection
+from ..codec import FrameType, Welcome, encode_call, error_of
+from ..dialling import OutgoingConnection, dial
 from ..framing import BODY_BYTES_MAX
 from ..handshake import hello_of_client
 
 _ANSWER = int(FrameType.ANSWER)
 _REPLY = int(FrameType.REPLY)
 _REPLY_ERROR = int(FrameType.REPLY_ERROR)
-_WELCOME = int(FrameType.WELCOME)
-_REFUSE = int(FrameType.REFUSE)
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
 """Requests that may wait for a node to read them before more are held back."""
+
+
+class ClientOptions(NamedTuple):
+    """The arguments of :class:`~.api.Client` that its parts share."""
+
+    cluster_id: str
+    connect_timeout_s: float
+    now_ns: Callable[[], int]
+    randomness: Randomness
+    resolver: Resolver
+    sweep_s: float
+    unreachable_after_s: float | None
 
 
 class LinkLost(TransportError):
@@ -47,45 +57,38 @@ class LinkOwner(Protocol):
         """Judge the node that was reached. Raises :class:`HandshakeRefused`."""
 
 
-class ClientLink(FramedConnection):
+class ClientLink(OutgoingConnection):
     """One connection to one node. Usable once ``ready`` has a result."""
 
     def __init__(self, endpoint: Endpoint, owner: LinkOwner, cluster_id: str) -> None:
-        super().__init__()
+        super().__init__(hello_of_client(cluster_id), UNSENT_BYTES_MAX)
         self.endpoint = endpoint
         self._owner = owner
         self.cluster_id = cluster_id
-        self.ready: asyncio.Future[Welcome] = self._loop.create_future()
         self.outstanding = 0
         """Requests and calls sent here and not answered: silence matters only while there are some."""
         self.calls: dict[int, asyncio.Future[Any]] = {}
         self.incarnation = 0
         """Of the cluster that the node belongs to."""
+        self.to_follower = False
+        """The node last said that it is not the leader."""
         self.leader_term = 0
         """The term in which the node last said that it leads; 0 if it said that it does not."""
 
-    def opened(self) -> None:
-        self.limit_writes(UNSENT_BYTES_MAX)
-        self.write(encode_hello(hello_of_client(self.cluster_id)))
-
     def received(self, frame_type: int, body: Any) -> None:
-        if frame_type == _ANSWER and self.ready.done():
+        if not self.ready.done():
+            self.handshake(frame_type, body, self._welcomed)
+        elif frame_type == _ANSWER:
             self._owner.answered(self, body)
-        elif frame_type in (_REPLY, _REPLY_ERROR) and self.ready.done():
+        elif frame_type in (_REPLY, _REPLY_ERROR):
             self._replied(frame_type, body)
-        elif frame_type == _WELCOME and not self.ready.done():
-            try:
-                self._owner.welcomed(self, body)
-            except HandshakeRefused as error:
-                self._fail(error)
-                return
-            self.cluster_id = body.cluster_id
-            self.shaken_hands()
-            self.ready.set_result(body)
-        elif frame_type == _REFUSE and not self.ready.done():
-            self._fail(error_of(body))
         else:
             raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place")
+
+    def _welcomed(self, welcome: Welcome) -> None:
+        self._owner.welcomed(self, welcome)
+        self.cluster_id = welcome.cluster_id
+        self.endpoint.node_id = welcome.node_id
 
     def _replied(self, frame_type: int, body: Any) -> None:
         future = self.calls.pop(body.request_id, None)
@@ -121,52 +124,32 @@ class ClientLink(FramedConnection):
             idle.setblocking(False)
             os.dup2(idle.fileno(), self._transport.get_extra_info("socket").fileno(), inheritable=False)
 
-    def invalid(self, error: FrameInvalid) -> None:
-        self._fail(error)
-
     def drained(self) -> None:
         self._owner.link_drained(self)
 
     def ended(self) -> None:
-        if not self.ready.done():
-            self.ready.set_exception(TransportError(f"connection lost in the handshake ({self.why})"))
-            self.ready.exception()
+        super().ended()
         calls, self.calls = self.calls, {}
         for future in calls.values():
             if not future.done():
                 future.set_exception(LinkLost(f"{self.endpoint.address}: {self.why}"))
         self._owner.link_lost(self)
 
-    def _fail(self, error: FencepostError) -> None:
-        if not self.ready.done():
-            self.ready.set_exception(error)
-            self.ready.exception()
-        self.abort(error.message)
-
 
 class Endpoint:
     """One address of the cluster: its link, if there is one, and what it last said."""
 
-    def __init__(
-        self,
-        address: str,
-        *,
-        listed: bool,
-        randomness: Randomness,
-        resolver: Resolver,
-        connect_timeout_s: float,
-        cluster_id: str,
-    ) -> None:
+    def __init__(self, address: str, options: ClientOptions, *, listed: bool) -> None:
+        parse_address(address)
         self.address = address
         self.listed = listed
         """Given by the user, rather than learned from an answer."""
-        self.host, self.port = parse_address(address)
         self.link: ClientLink | None = None
         self.said = "not tried"
         """One line for ``tried``: what this endpoint answered last."""
         self.refusal: HandshakeRefused | None = None
-        self.overloaded = False
-        """The node turned the last connection away for lack of room."""
+        self.busy: Busy | None = None
+        """Set if the node refused the last connection for lack of capacity."""
         self.failures = 0
         self.node_id = ""
         self.not_before_ns = 0
@@ -174,19 +157,14 @@ class Endpoint:
         self.attempt_since_ns = 0
         self.probed_term: object = None
         """The term of the status that ``said`` comes from."""
-        self.backoff = Backoff(randomness, first_s=0.05, most_s=1.0)
+        self.backoff = Backoff(options.randomness)
         self._attempt: asyncio.Task[ClientLink] | None = None
-        self._resolver = resolver
-        self._connect_timeout_s = connect_timeout_s
-        self.cluster_id = cluster_id
+        self._options = options
+        self.cluster_id = options.cluster_id
 
     @property
     def connecting(self) -> bool:
         return self._attempt is not None
-
-    def live_link(self) -> ClientLink | None:
-        """``link`` as it is now, for callers that awaited since they last looked."""
-        return self.link
 
     def line(self) -> str:
         """One line of ``tried``."""
@@ -199,7 +177,11 @@ class Endpoint:
         before anyone who waits for the task."""
         if self._attempt is not None:
             return self._attempt
-        attempt = asyncio.get_running_loop().create_task(self._connect(owner), name=f"fencepost-connect-{self.address}")
+        options = self._options
+        dialling = dial(
+            self.address, lambda: ClientLink(self, owner, self.cluster_id), options.resolver, options.connect_timeout_s
+        )
+        attempt = asyncio.create_task(dialling, name=f"fencepost-connect-{self.address}")
         self._attempt = attempt
         self.attempt_since_ns = now_ns
 
@@ -220,30 +202,10 @@ class Endpoint:
         attempt.add_done_callback(done)
         return attempt
 
-    async def _connect(self, owner: LinkOwner) -> ClientLink:
-        loop = asyncio.get_running_loop()
-        failure: BaseException = OSError("no address")
-        async with asyncio.timeout(self._connect_timeout_s):
-            for host, port in await self._resolver.resolve(self.host, self.port):
-                try:
-                    _, link = await loop.create_connection(lambda: ClientLink(self, owner, self.cluster_id), host, port)
-                except OSError as error:
-                    failure = error
-                    continue
-                try:
-                    welcome = await link.ready
-                except BaseException:
-                    # Cancelled or out of time as well: the socket must not outlive the attempt.
-                    link.abort("the handshake was given up")
-                    raise
-                self.node_id = welcome.node_id
-                return link
-        raise failure
-
     def failed(self, error: BaseException, not_before_ns: int) -> None:
         self.probed_term = None
         self.failures += 1
-        self.overloaded = isinstance(error, Busy)
+        self.busy = error if isinstance(error, Busy) else None
         self.refusal = error if isinstance(error, HandshakeRefused) else None
         if isinstance(error, FencepostError):
             self.said = f"refused: {error.message}" if self.refusal else error.message

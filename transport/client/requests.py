@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from ...raft.core.errors import (
@@ -27,54 +28,27 @@ LAST_TRY_S = 0.25
 """A request that was told "not now" is not tried again when less than this is left, or a fifth."""
 
 
+@dataclass(slots=True, eq=False)
 class Request:
-    """A submission or a proposal. Slots and no more: one is made for every command."""
+    """A submission or a proposal."""
 
-    __slots__ = (
-        "data",
-        "deadline_ns",
-        "future",
-        "last_code",
-        "link",
-        "operation_id",
-        "proposal",
-        "request_id",
-        "sweeps",
-        "timeout_s",
-        "tries",
-        "uncertain",
-        "wait",
-        "why",
-    )
-
-    def __init__(
-        self,
-        request_id: int,
-        wait: int,
-        data: bytes,
-        operation_id: str,
-        proposal: bool,
-        deadline_ns: int,
-        timeout_s: float,
-        future: asyncio.Future[Answer],
-    ) -> None:
-        self.request_id = request_id
-        self.wait = wait
-        self.data = data
-        self.operation_id = operation_id
-        self.proposal = proposal
-        self.deadline_ns = deadline_ns
-        self.timeout_s = timeout_s
-        self.future = future
-        self.link: ClientLink | None = None
-        """Where it was sent and may yet be answered."""
-        self.sweeps = 0
-        """How many sweeps it has waited for that answer."""
-        self.uncertain = False
-        """It may have been executed; never taken back, for a later "not now" says nothing of the first try."""
-        self.why = ""
-        self.tries = 0
-        self.last_code = ""
+    request_id: int
+    wait: int
+    data: bytes
+    operation_id: str
+    proposal: bool
+    deadline_ns: int
+    timeout_s: float
+    future: asyncio.Future[Answer]
+    link: ClientLink | None = None
+    """Where it was sent and may still be answered."""
+    sweeps: int = 0
+    """How many sweeps it has waited for that answer."""
+    uncertain: bool = False
+    """It may have been executed. Never reset: a later refusal says nothing about an earlier attempt."""
+    why: str = ""
+    tries: int = 0
+    last_code: str = ""
 
 
 def too_late(request: Request, now_ns: int) -> bool:
@@ -135,8 +109,8 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
             next_step="send less at once, or allow more time",
         )
     kind: type[ClientError] = LeadershipLost if request.last_code == "LEADERSHIP_LOST" else NoLeader
-    return kind(
-        f"no leader {within}{endpoints.overload()}, so nothing was committed; safe to retry",
+    return endpoints.overload() or kind(
+        f"no leader {within}, so nothing was committed; safe to retry",
         tried=tried,
         next_step="fencepost status",
     )
@@ -152,12 +126,11 @@ def closing_of(request: Request, tried: Sequence[str]) -> FencepostError:
 
 def no_endpoint(
     how_long: str, endpoints: Endpoints, consequence: str = ", so nothing was committed; safe to retry"
-) -> NoEndpoint:
-    overload = endpoints.overload()
-    return NoEndpoint(
-        f"no endpoint could be reached {how_long}{overload}{consequence}",
+) -> FencepostError:
+    return endpoints.overload() or NoEndpoint(
+        f"no endpoint could be reached {how_long}{consequence}",
         tried=endpoints.tried(),
-        next_step="use fewer connections, or retry later" if overload else "start a node, or check --endpoints",
+        next_step="start a node, or check --endpoints",
     )
 
 

@@ -1,24 +1,22 @@
-"""The search for the endpoint that leads: links made, lost and silent, hints followed, questions asked.
+"""Finding the leader: connecting, following hints and probing.
 
-It holds no request. Whoever does (:class:`~.client_engine.Engine`) asks it for a link to send on, tells
-it what the nodes answered, and is told when it is worth asking again. Calls wait in
-:meth:`LeaderSearch.leader` for the same probes.
+The engine asks for a link to send on and reports what the nodes answer. Calls wait in :meth:`LeaderSearch.leader` for
+the same probes.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Protocol
 
 from ...raft.core.errors import HandshakeRefused, TransportError
-from ...raft.ports import Answer, Randomness
-from ..address import Resolver
+from ...raft.ports import Answer
 from ..alarm import Alarm
 from ..backoff import jittered_s
 from .endpoints import Endpoints
-from .link import ClientLink, Endpoint, LinkOwner
+from .link import ClientLink, ClientOptions, Endpoint, LinkOwner
 from .requests import last_leader_of
 
 SWEEP_S = 0.25
@@ -31,6 +29,8 @@ LATE_SWEEPS = 4
 """After so many sweeps without an answer to a request, the client checks that its node still leads."""
 PROBE_PAUSE_S = 0.1
 """Between rounds of probes while a call waits for a leader."""
+FULL_PAUSE_S = 0.5
+"""The same while the leader is known but refuses connections."""
 MEMBERS_REFRESH_S = 10
 """How often a client that is submitting asks the leader who the members are."""
 
@@ -61,26 +61,12 @@ class SearchOwner(LinkOwner, Protocol):
 class LeaderSearch:
     """The endpoints, and the guess which of them leads. ``wake`` is set to when it is worth asking again."""
 
-    def __init__(
-        self,
-        addresses: Sequence[str],
-        owner: SearchOwner,
-        *,
-        cluster_id: str,
-        connect_timeout_s: float,
-        now_ns: Callable[[], int],
-        randomness: Randomness,
-        resolver: Resolver,
-        wake: Alarm,
-    ) -> None:
+    def __init__(self, addresses: Sequence[str], owner: SearchOwner, options: ClientOptions, wake: Alarm) -> None:
         self._owner = owner
-        self._cluster_id = cluster_id
-        self._connect_timeout_s = connect_timeout_s
-        self._now = now_ns
-        self._randomness = randomness
-        self._resolver = resolver
+        self._now = options.now_ns
+        self._randomness = options.randomness
         self._wake_alarm = wake
-        self.endpoints = Endpoints(addresses, self._new_endpoint)
+        self.endpoints = Endpoints(addresses, options)
         self._hold_until_ns = 0
         self._redirects = 0
         self._leaderless_sweeps = 0
@@ -90,16 +76,6 @@ class LeaderSearch:
         self._probing: dict[Endpoint, bool] = {}
         """Probes in flight, and whether everyone else is asked if that endpoint is no confirmed leader."""
         self._found: asyncio.Future[Endpoint] | None = None
-
-    def _new_endpoint(self, address: str, listed: bool) -> Endpoint:
-        return Endpoint(
-            address,
-            listed=listed,
-            randomness=self._randomness,
-            resolver=self._resolver,
-            connect_timeout_s=self._connect_timeout_s,
-            cluster_id=self._cluster_id,
-        )
 
     # -- a link to send on --------------------------------------------------------------------------
 
@@ -152,7 +128,7 @@ class LeaderSearch:
         if error is None:
             endpoint.backoff.reset()
             endpoint.not_before_ns = 0
-            endpoint.refusal = None
+            endpoint.refusal = endpoint.busy = None
             endpoint.said = "up"
             if self.endpoints.target.link is None:
                 self.endpoints.target = endpoint
@@ -213,17 +189,31 @@ class LeaderSearch:
             if now >= self._refresh_at_ns:
                 self._refresh_at_ns = now + MEMBERS_REFRESH_S * _S
                 self._probe(endpoint)
+                self._leave_followers()
+
+    def _leave_followers(self) -> None:
+        """Close the idle links left from the search, or each client would occupy a connection on every node."""
+        for endpoint in self.endpoints:
+            link = endpoint.link
+            if link is not None and link.to_follower and not link.outstanding and endpoint is not self.endpoints.target:
+                endpoint.abort()
 
     def not_the_leader(self, link: ClientLink, answer: Answer) -> None:
         """Follow the hint, unless it leads in circles or to an endpoint that has just failed."""
         endpoint, hint = link.endpoint, answer.detail
+        link.to_follower = True
         if endpoint.probed_term != answer.term:  # What it said when asked for its status tells more.
             term = f" in term {answer.term}" if answer.term else ""
             endpoint.said = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
         if endpoint is not self.endpoints.target or self._hold_until_ns:
             return
         now = self._now()
-        leader = self.endpoints.learn(hint, link.cluster_id) if hint else None
+        leader = self.endpoints.named = self.endpoints.learn(hint, link.cluster_id) if hint else None
+        if leader is not None and leader.busy is not None:
+            # There is no election to watch. Polling the followers would only add to the overload.
+            self.endpoints.target = leader
+            self._hold_until_ns = leader.not_before_ns
+            return
         if leader is not None and leader is not endpoint and leader.not_before_ns <= now:
             self.endpoints.target = leader
             self._redirects += 1
@@ -244,7 +234,7 @@ class LeaderSearch:
         failures = {endpoint: endpoint.failures for endpoint in self.endpoints}
         self._probe(self.endpoints.target, widen=True)
         while not self._owner.closed:
-            await asyncio.wait({found}, timeout=PROBE_PAUSE_S)
+            await asyncio.wait({found}, timeout=FULL_PAUSE_S if self.endpoints.leader_is_full else PROBE_PAUSE_S)
             if found.done():
                 return found.result()
             if all(each.link is None and each.failures > failures.get(each, 0) for each in self.endpoints):
@@ -255,7 +245,7 @@ class LeaderSearch:
     def sweep_requests(self, *, late: bool) -> None:
         """Probe while requests have no leader to go to, or an answer is ``late``: a leader that is cut off from its
         peers still answers pings. A slow effect is the usual cause, so the leader is asked alone first."""
-        leaderless = self._owner.waiting or self._hold_until_ns
+        leaderless = (self._owner.waiting or self._hold_until_ns) and not self.endpoints.leader_is_full
         self._leaderless_sweeps = self._leaderless_sweeps + 1 if leaderless else 0
         self._trusted_sweeps -= 1
         if self._leaderless_sweeps >= 2:
@@ -291,6 +281,7 @@ class LeaderSearch:
         role, term, leader = status.get("role"), status.get("term", 0), status.get("leader")
         endpoint.probed_term = term
         endpoint.said = f"up, {role} in term {term}, " + (f"leader {leader}" if leader else last_leader_of(status))
+        link.to_follower = role != "leader"
         link.leader_term = term if role == "leader" else 0
         leads = role == "leader" and all(each.link.leader_term <= term for each in self.endpoints if each.link)
         confirmed = leads and bool(status.get("confirmed", True))
@@ -299,6 +290,7 @@ class LeaderSearch:
         if address := status.get("leader_client_address"):
             members[leader or ""] = address
         self.endpoints.learn_members(members, link.cluster_id, complete=confirmed)
+        self.endpoints.named = next((each for each in self.endpoints if each.address == address), None)
 
         if confirmed:
             self._trusted_sweeps = LATE_SWEEPS

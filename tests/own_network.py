@@ -1,0 +1,29 @@
+"""Keeps tests that listen on every interface off the machine's network."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+_INSIDE = "TESTS_OWN_NETWORK"
+_UNSHARE = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+
+
+def in_own_network(request):
+    """True in a private network namespace. Outside, runs the calling test in one, or skips it, and returns False."""
+    if os.environ.get(_INSIDE) == str(os.getppid()):
+        return True
+    if not shutil.which("unshare") or subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("cannot create a network namespace")
+    ran = subprocess.run(
+        [*_UNSHARE, sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-m", "", request.node.nodeid],
+        cwd=request.config.rootpath,
+        env={**os.environ, _INSIDE: str(os.getpid())},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return False
