@@ -196,10 +196,10 @@ class Renderer:
         said = "committed" in error.message or "nothing was sent" in error.message
         if not said and _about_a_command(error):
             self._err(f"  {_COMMITTED[committed(error)]}")
-        if error.next_step:
-            self._err(f"  {error.next_step}")
         if explain not in error.next_step:
             self._err(f"  see: {explain}")
+        if error.next_step:  # Last, so that a suggested command is easy to copy.
+            self._err(f"  {error.next_step}")
 
     # -- streams ------------------------------------------------------------------------------------
 

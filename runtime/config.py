@@ -17,8 +17,6 @@ from ..raft.node.command_log import Lines
 from ..raft.outbox.codec import canonical_json
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
-from ..resources.file.settings import Settings as FileResourceConfiguration  # noqa: F401
-from ..resources.sqlite.settings import Settings as SqliteResourceConfiguration  # noqa: F401
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

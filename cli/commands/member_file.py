@@ -15,7 +15,7 @@ import click
 from ...raft.core.errors import ConfigurationError
 from ...resources.common.settings import parse_address, read_file_text
 from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, write_new
-from ...runtime.config import FileResourceConfiguration, NodeConfiguration, SqliteResourceConfiguration
+from ...runtime.config import NodeConfiguration
 from ...runtime.config_file import load
 from ...transport.address import dialable
 from ..app import FencepostCommand, UsageProblem, current_session
@@ -120,13 +120,9 @@ def _reads_as(text: str, wanted: Mapping[str, Any]) -> bool:
 
 def _moved(example: NodeConfiguration, out: Path) -> list[str]:
     """Warnings about relative paths that resolve differently from the new file."""
-    found = []
-    for name, resource in load(out, environment={}).resources.items():
-        before = example.resources[name]
-        if (
-            isinstance(resource, SqliteResourceConfiguration | FileResourceConfiguration)
-            and isinstance(before, SqliteResourceConfiguration | FileResourceConfiguration)
-            and os.path.abspath(resource.path) != os.path.abspath(before.path)
-        ):
-            found.append(f"resource {name} of the new node is at {resource.path}, that of the others at {before.path}")
-    return found
+    return [
+        f"resource {name} of the new node is at {path}, that of the others at {before}"
+        for name, resource in load(out, environment={}).resources.items()
+        for path, before in zip(resource.paths().values(), example.resources[name].paths().values(), strict=True)
+        if os.path.abspath(path) != os.path.abspath(before)
+    ]

@@ -202,6 +202,7 @@ class LeaderSearch:
         """Follow the hint, unless it leads in circles or to an endpoint that has just failed."""
         endpoint, hint = link.endpoint, answer.detail
         link.to_follower = True
+        self._refresh_at_ns = 0
         if endpoint.probed_term != answer.term:  # What it said when asked for its status tells more.
             term = f" in term {answer.term}" if answer.term else ""
             endpoint.said = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
@@ -212,7 +213,7 @@ class LeaderSearch:
         if leader is not None and leader.busy is not None:
             # There is no election to watch. Polling the followers would only add to the overload.
             self.endpoints.target = leader
-            self._hold_until_ns = leader.not_before_ns
+            self._hold_until_ns = max(leader.not_before_ns, now + int(PROBE_PAUSE_S * _S))
             return
         if leader is not None and leader is not endpoint and leader.not_before_ns <= now:
             self.endpoints.target = leader
