@@ -14,7 +14,8 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -190,9 +191,7 @@ class FencepostCommand(_Documented):
 class FencepostGroup(_Documented, click.Group):
     """A group that imports each command on first use, to keep start-up fast."""
 
-    command_class = FencepostCommand
-
-    def __init__(self, *arguments: Any, lazy: Mapping[str, str] | None = None, **keywords: Any) -> None:
+    def __init__(self, *arguments: Any, lazy: Mapping[str, str | click.Command] | None = None, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.lazy = dict(lazy or {})
 
@@ -201,8 +200,8 @@ class FencepostGroup(_Documented, click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         where = self.lazy.get(cmd_name)
-        if where is None:
-            return super().get_command(ctx, cmd_name)
+        if not isinstance(where, str):
+            return where
         module, _, name = where.partition(":")
         found: click.Command = getattr(importlib.import_module(module, __package__), name)
         return found
@@ -297,21 +296,17 @@ def error_renderer(arguments: Sequence[str]) -> Renderer:
 # -- running ----------------------------------------------------------------------------------------
 
 
-class _terminated_by_signal:
-    """SIGTERM outside asyncio unwinds the stack like SIGINT does, so that files are closed."""
+@contextmanager
+def _terminated_by_signal() -> Iterator[None]:
+    """Outside asyncio, make SIGTERM unwind the stack like SIGINT, so that files are closed."""
 
-    def __enter__(self) -> None:
-        self._before: Any = None
-        if threading.current_thread() is threading.main_thread():
-            self._before = signal.signal(signal.SIGTERM, self._raise)
-
-    def __exit__(self, *_: object) -> None:
-        if threading.current_thread() is threading.main_thread():
-            signal.signal(signal.SIGTERM, self._before or signal.SIG_DFL)
-
-    @staticmethod
-    def _raise(number: int, _frame: object) -> NoReturn:
+    def terminate(number: int, _frame: object) -> NoReturn:
         raise Signalled(number)
+
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, terminate) or signal.SIG_DFL)
+        yield
 
 
 def run_async(

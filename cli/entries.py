@@ -9,28 +9,12 @@ from typing import Any
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
-from ..raft.core.token import FencingToken, token_json
+from ..raft.core.token import token_json
 from ..raft.node.admin.members import configuration_json
-from ..raft.outbox.codec import (
-    Activation,
-    Cancel,
-    Command,
-    Discard,
-    Dispatch,
-    Election,
-    Expiry,
-    Outcome,
-    OutcomeRow,
-    Redrive,
-    Resolve,
-    Retention,
-    Tick,
-    decode,
-)
+from ..raft.outbox.codec import Command, Dispatch, Election, Outcome, OutcomeRow, Resolve, decode
 from ..raft.outbox.transitions import Finding, Verdict
 from ..raft.values import json_or_text
-from ..resources.common.settings import format_duration
-from .output import token_text
+from .output import retention_text, token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 
@@ -64,52 +48,24 @@ def _content(entry: Entry) -> dict[str, Any]:
 
 
 def _outbox(data: bytes) -> dict[str, Any]:
-    match decode(data):
-        case Command() as found:
-            times = {"not_before_ns": found.not_before_ns, "deadline_ns": found.deadline_ns}
-            return {
-                "type": "command",
-                "id": found.operation_id,
-                "resource": found.resource,
-                "effect": found.effect,
-                "lane": found.lane or None,
-                "payload": json_or_text(found.payload),
-                **{name: time_ns for name, time_ns in times.items() if time_ns},
-            }
-        case Dispatch(resource, token, rows):
-            attempts = [{"index": row.index, "attempt": row.attempt} for row in rows]
-            return {"type": "dispatch", "resource": resource, "token": _token(token), "attempts": attempts}
-        case Outcome(resource, token, outcomes):
-            judged = [_outcome(row) for row in outcomes]
-            return {"type": "outcome", "resource": resource, "token": _token(token), "attempts": judged}
-        case Activation(resource, token, holder, guarantee):
-            body = {"resource": resource, "token": _token(token), "holder": holder, "guarantee": guarantee}
-            return {"type": "activation", **body}
-        case Election(node, token, stages):
-            seconds = [{"stage": stage.stage, "seconds": stage.seconds} for stage in stages]
-            return {"type": "election", "node": node, "token": _token(token), "stages": seconds}
-        case Cancel(operation_id, token, absent, note):
-            return {"type": "cancel", "id": operation_id, "token": _token(token), "absent": absent, "note": note}
-        case Redrive(operation_id, note):
-            return {"type": "redrive", "id": operation_id, "note": note}
-        case Discard(operation_id, note):
-            return {"type": "discard", "id": operation_id, "note": note}
-        case Resolve(operation_id, finding, attempt, asked_under, result, note):
-            return {
-                "type": "resolve",
-                "id": operation_id,
-                "finding": _name(Finding, finding),
-                "attempt": attempt or None,
-                "token": None if asked_under is None else _token(asked_under),
-                "result": json_or_text(result),
-                "note": note,
-            }
-        case Expiry(resource, token, indexes):
-            return {"type": "expiry", "resource": resource, "token": _token(token), "indexes": indexes}
-        case Tick():
-            return {"type": "tick"}
-        case Retention(window_ns, ended_max):
-            return {"type": "retention", "window_ns": window_ns, "ended_max": ended_max}
+    record = decode(data)
+    body = {"id" if name == "operation_id" else name: value for name, value in record._asdict().items()}
+    if "token" in body:
+        body["token"] = token_json(body["token"])
+    match record:
+        case Command():
+            body |= {"lane": record.lane or None, "payload": json_or_text(record.payload)}
+            body = {name: value for name, value in body.items() if value or not name.endswith("_ns")}
+        case Dispatch():
+            body["attempts"] = [row._asdict() for row in body.pop("rows")]
+        case Outcome():
+            body["attempts"] = [_outcome(row) for row in body.pop("rows")]
+        case Election():
+            body["stages"] = [stage._asdict() for stage in record.stages]
+        case Resolve():
+            finding, result = _name(Finding, record.finding), json_or_text(record.result)
+            body |= {"finding": finding, "attempt": record.attempt or None, "result": result}
+    return {"type": type(record).__name__.lower(), **body}
 
 
 def _outcome(row: OutcomeRow) -> dict[str, Any]:
@@ -121,10 +77,6 @@ def _outcome(row: OutcomeRow) -> dict[str, Any]:
         "error": row.error or None,
         "next_try_ns": row.next_try_ns or None,
     }
-
-
-def _token(token: FencingToken) -> dict[str, str] | None:
-    return token_json(token)
 
 
 def _name(kind: type[IntEnum], number: int) -> str:
@@ -141,10 +93,8 @@ def summary(row: Mapping[str, Any]) -> str:
         case "command":
             lane = f" lane {content['lane']}" if content["lane"] else ""
             return f"command {content['id']}: {content['resource']} {content['effect']}{lane}"
-        case "dispatch":
-            return f"dispatch {content['resource']} {token_text(content['token'])}: {_attempts(content)}"
-        case "outcome":
-            return f"outcome {content['resource']} {token_text(content['token'])}: {_attempts(content)}"
+        case "dispatch" | "outcome":
+            return f"{content['type']} {content['resource']} {token_text(content['token'])}: {_attempts(content)}"
         case "activation":
             return f"activation {content['resource']} {token_text(content['token'])} by {content['holder']}"
         case "election":
@@ -159,9 +109,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "tick":
             return "tick: something waited for this time"
         case "retention":
-            window, ended = content["window_ns"], content["ended_max"]
-            said = ([format_duration(window)] if window else []) + ([f"{ended:,} that have ended"] if ended else [])
-            return f"retention: {' or '.join(said) or 'for ever'}"
+            return f"retention: {retention_text(content['window_ns'], content['ended_max'])}"
         case "configuration":
             return f"configuration: voters {' '.join(content['voters'])}" + _rest(content)
         case "embedded":

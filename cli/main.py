@@ -20,37 +20,8 @@ Settings come from the flag, else the environment (FENCEPOST_ENDPOINTS, …), el
 the client file, else the default."""
 
 
-@click.group(
-    cls=RootGroup,
-    help=HELP,
-    examples=("fencepost status", 'fencepost submit ledger credit \'{"account": "a", "cents": 5}\''),
-    lazy={
-        "demo": ".demo.command:demo",
-        "cluster": ".main:cluster",
-        "node": ".main:node",
-        "member": ".main:member",
-        "status": ".commands.status:status",
-        "submit": ".commands.submit:submit",
-        "command": ".main:command",
-        "resource": ".main:resource",
-        "log": ".main:log",
-        "snapshot": ".main:snapshot",
-        "proxy": ".commands.proxy:proxy",
-        "wait": ".commands.wait:wait",
-        "check": ".main:check",
-        "jepsen": ".main:jepsen",
-        "debug": ".main:debug",
-        "explain": ".commands.explain:explain",
-        "completion": ".commands.completion:completion",
-    },
-)
-@click.version_option(None, "--version", package_name="fencepost", prog_name="fencepost")
-def fencepost() -> None:
-    pass
-
-
-@click.group(
-    cls=FencepostGroup,
+cluster = FencepostGroup(
+    "cluster",
     help="Create or recover a cluster, or move leadership.",
     examples=(
         "fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out cluster",
@@ -64,12 +35,9 @@ def fencepost() -> None:
         "recover": ".commands.recover:recover",
     },
 )
-def cluster() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+member = FencepostGroup(
+    "member",
     help="List, add and remove members.",
     examples=("fencepost member list", "fencepost member add n4 127.0.0.1:7004"),
     lazy={
@@ -80,22 +48,16 @@ def cluster() -> None:
         "remove": ".commands.member:remove",
     },
 )
-def member() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+node = FencepostGroup(
+    "node",
     help="Run one node, or check its configuration.",
     examples=("fencepost node check-config n1.toml", "fencepost node start --config n1.toml"),
     lazy={"start": ".commands.node:start", "check-config": ".commands.node:check_config"},
 )
-def node() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+command = FencepostGroup(
+    "command",
     help="Inspect, cancel, retry and resolve commands.",
     examples=("fencepost command list", "fencepost command show order-1001 --history"),
     lazy={
@@ -108,12 +70,9 @@ def node() -> None:
         "discard": ".commands.operator_requests:discard",
     },
 )
-def command() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+resource = FencepostGroup(
+    "resource",
     help="Inspect and manage resources and their fences.",
     examples=("fencepost resource list", "fencepost resource mode ledger"),
     lazy={
@@ -124,12 +83,9 @@ def command() -> None:
         "mode": ".commands.mode:mode",
     },
 )
-def resource() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+check = FencepostGroup(
+    "check",
     help="Health checks: exit code 0 or 8.",
     examples=("fencepost check ready", "fencepost check quorum-critical n3"),
     lazy={
@@ -140,12 +96,9 @@ def resource() -> None:
         "quorum-critical": ".commands.check:quorum_critical",
     },
 )
-def check() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+log = FencepostGroup(
+    "log",
     help="Inspect the log, on disk or on a node.",
     examples=("fencepost log tail", "fencepost log verify n1"),
     lazy={
@@ -154,12 +107,9 @@ def check() -> None:
         "verify": ".commands.log:verify",
     },
 )
-def log() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+snapshot = FencepostGroup(
+    "snapshot",
     help="Back up and restore the cluster's state.",
     examples=("fencepost snapshot save monday.snapshot", "fencepost snapshot inspect backup.snapshot"),
     lazy={
@@ -168,12 +118,9 @@ def log() -> None:
         "restore": ".commands.snapshot:restore",
     },
 )
-def snapshot() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+jepsen = FencepostGroup(
+    "jepsen",
     help="Test for safety violations under faults.",
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen run --seeds 1..2"),
     lazy={
@@ -182,12 +129,9 @@ def snapshot() -> None:
         "replay": ".commands.jepsen_runs:replay",
     },
 )
-def jepsen() -> None:
-    pass
 
-
-@click.group(
-    cls=FencepostGroup,
+debug = FencepostGroup(
+    "debug",
     help="Crash-test the storage layer.",
     examples=(
         "fencepost debug storage-workload life --seed 7",
@@ -198,7 +142,34 @@ def jepsen() -> None:
         "storage-recover": ".commands.debug:storage_recover",
     },
 )
-def debug() -> None:
+
+
+@click.group(
+    cls=RootGroup,
+    help=HELP,
+    examples=("fencepost status", 'fencepost submit ledger credit \'{"account": "a", "cents": 5}\''),
+    lazy={
+        "demo": ".commands.demo:demo",
+        "cluster": cluster,
+        "node": node,
+        "member": member,
+        "status": ".commands.status:status",
+        "submit": ".commands.submit:submit",
+        "command": command,
+        "resource": resource,
+        "log": log,
+        "snapshot": snapshot,
+        "proxy": ".commands.proxy:proxy",
+        "wait": ".commands.wait:wait",
+        "check": check,
+        "jepsen": jepsen,
+        "debug": debug,
+        "explain": ".commands.explain:explain",
+        "completion": ".commands.completion:completion",
+    },
+)
+@click.version_option(None, "--version", package_name="fencepost", prog_name="fencepost")
+def fencepost() -> None:
     pass
 
 

@@ -21,6 +21,7 @@ from ..storage.identity import read_identity
 from ..storage.reader import read_log
 from ..storage.snapshot_files import Owner, SnapshotFile
 from ..storage.snapshots import check_log_follows, find_newest, verified
+from .output import Column
 
 _EMBEDDED_MAGIC = b"fpm"
 """How the snapshot of an embedded state machine starts, in every format version."""
@@ -137,6 +138,9 @@ def _label(identity: Identity, base: Snapshot | None, entries: list[Entry]) -> S
 
 
 # -- shown ------------------------------------------------------------------------------------------
+
+
+MEMBERS = Column("members", lambda row: members_text(row["configuration"]))
 
 
 def label_json(label: Snapshot) -> dict[str, Any]:

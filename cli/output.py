@@ -10,7 +10,9 @@ from __future__ import annotations
 import json
 import os
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import IO, Any
@@ -28,6 +30,7 @@ from ..raft.core.errors import (
     TransportError,
 )
 from ..raft.values import UNPRINTABLE, dumps
+from ..resources.common.settings import format_duration
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"
@@ -48,25 +51,22 @@ class Column:
         return cls(title, lambda row: row.get(key))
 
 
+Columns = Sequence[Column | str]
+"""A string is a title, or ``title=key`` if the field has another name. Times and tokens are formatted."""
+
+
 class Renderer:
-    """Prints results and errors. A reader that goes away (a closed pipe) is not an error: the rest
-    of the output is dropped and ``closed`` says so, so that endless commands can end."""
+    """Prints results and errors. After a broken pipe, output is dropped and ``closed`` is set."""
 
     def __init__(
-        self,
-        *,
-        format: str = "table",
-        color: str = "auto",
-        time_style: str = "relative",
-        quiet: bool = False,
-        now_ns: Callable[[], int] | None = None,
+        self, *, format: str = "table", color: str = "auto", time_style: str = "relative", quiet: bool = False
     ) -> None:
         self.format = format
         self.quiet = quiet
         self.closed = False
         self._color = color
         self._time_style = time_style
-        self._now_ns = now_ns or (lambda: int(datetime.now(UTC).timestamp() * 1e9))
+        self._has_header = False
 
     @property
     def machine(self) -> bool:
@@ -76,56 +76,56 @@ class Renderer:
     # -- results ------------------------------------------------------------------------------------
 
     def show(
-        self,
-        kind: str,
-        body: Mapping[str, Any],
-        columns: Sequence[Column],
-        *,
-        rows: str = "",
-        footer: Sequence[str] = (),
+        self, kind: str, body: Mapping[str, Any], columns: Columns, *, rows: str = "", footer: Sequence[str] = ()
     ) -> None:
-        """One document. ``rows`` names the list in ``body`` that a table has its rows from; without
-        it the document itself is the only row, shown upright. ``footer`` are lines under a table."""
-        head = {"apiVersion": API_VERSION, "kind": kind}
-        if self.format == "json":
-            self._out(dumps({**head, **body}, indent=2))
-            return
+        """Print a document. ``rows`` names its list of table rows; by default it is one row, shown vertically."""
         found = list(body[rows]) if rows else [body]
-        if self.format == "jsonl":
-            kind_of_row = kind.removesuffix("List") if rows else kind
-            for row in found:
-                self._out(dumps({"apiVersion": API_VERSION, "kind": kind_of_row, **row}))
-            return
-        if self.format == "tsv":
-            self._out("\t".join(column.title.lower().replace(" ", "_") for column in columns))
-            for row in found:
-                self._out("\t".join(_tsv(column.read(row)) for column in columns))
-            return
-        if rows:
-            self._table(columns, found)
+        if self.format == "json":
+            self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **body}, indent=2))
+        elif self.format != "table":
+            self._has_header = False
+            self.follow(kind.removesuffix("List") if rows else kind, found, columns)
         else:
-            width = max((len(column.title) for column in columns), default=0)
-            for column in columns:
-                value = column.read(body)
-                if value not in (None, ""):
-                    self._out(f"{column.title.lower():<{width}}  {_text(value)}")
-        for line in footer:
-            self._out(line)
+            resolved = [self._column(column) for column in columns]
+            if rows:
+                self._table(resolved, found)
+            else:
+                width = max((len(column.title) for column in resolved), default=0)
+                for column in resolved:
+                    if (value := column.read(body)) not in (None, ""):
+                        self._out(f"{column.title.lower():<{width}}  {_text(value)}")
+            for line in footer:
+                self._out(line)
 
     def stream(self, kind: str, row: Mapping[str, Any]) -> None:
         """One document of an endless result: a JSON line."""
         self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **row}))
 
-    def stream_row(self, titles: Sequence[str] | None, cells: Sequence[Any]) -> None:
-        """One row of an endless table; ``titles`` before the first. Columns are as wide as a guess."""
+    def follow(self, kind: str, rows: Sequence[Mapping[str, Any]], columns: Columns) -> None:
+        """Print further rows of an endless result. Both JSON formats get one document per line."""
+        resolved = [self._column(column) for column in columns]
+        if not self.machine and not self._has_header:
+            self._has_header = True
+            header = self._row([column.title.upper() for column in resolved])
+            self._out(header.lower().replace(" ", "_") if self.format == "tsv" else self.style(header, "1"))
+        for row in rows:
+            if self.machine:
+                self.stream(kind, row)
+            else:
+                self._out(self._row([column.read(row) for column in resolved]))
+
+    def _row(self, cells: Sequence[Any]) -> str:
         if self.format == "tsv":
-            if titles is not None:
-                self._out("\t".join(title.lower().replace(" ", "_") for title in titles))
-            self._out("\t".join(_tsv(cell) for cell in cells))
-            return
-        if titles is not None:
-            self._out(self.style("  ".join(f"{title.upper():<12}" for title in titles).rstrip(), "1"))
-        self._out("  ".join(f"{_text(cell):<12}" for cell in cells).rstrip())
+            return "\t".join(map(_tsv, cells))
+        return "  ".join(f"{_text(cell):<12}" for cell in cells).rstrip()
+
+    def _column(self, column: Column | str) -> Column:
+        if isinstance(column, Column):
+            return column
+        title, _, key = column.partition("=")
+        if key.endswith("_ns"):
+            return Column(title, lambda row: self.time(row.get(key)))
+        return Column(title, lambda row: token_text(row.get(title))) if title == "token" else Column.of(title, key)
 
     def line(self, text: str) -> None:
         """A line for people, on stdout; nothing when a program reads it."""
@@ -165,7 +165,8 @@ class Renderer:
             return ""
         if self._time_style == "iso" or self.format == "tsv":
             return datetime.fromtimestamp(ns / 1e9, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        return f"{_ago(self._now_ns() - ns)} ago"
+        age_ns = time.time_ns() - ns
+        return f"in {_span(-age_ns)}" if age_ns < -1e9 else f"{_span(age_ns)} ago"
 
     # -- stderr -------------------------------------------------------------------------------------
 
@@ -217,11 +218,9 @@ class Renderer:
             drop_stdout()
 
     def _err(self, text: str) -> None:
-        try:
+        with suppress(BrokenPipeError):
             sys.stderr.write(text + "\n")
             sys.stderr.flush()
-        except BrokenPipeError:
-            pass
 
 
 def drop_stdout() -> None:
@@ -279,12 +278,17 @@ def _tsv(value: Any) -> str:
     return text.replace("\\", "\\\\").replace("\t", "\\t").replace("\n", "\\n").replace("\r", "\\r")
 
 
-def _ago(ns: int) -> str:
+def _span(ns: int) -> str:
     seconds = max(0, ns) / 1e9
     for limit, unit, size in ((120, "s", 1), (7200, "m", 60), (172_800, "h", 3600)):
         if seconds < limit:
             return f"{seconds / size:.0f} {unit}" if seconds >= 10 or size > 1 else f"{seconds:.1f} s"
     return f"{seconds / 86_400:.0f} d"
+
+
+def retention_text(window_ns: int, ended_max: int) -> str:
+    window = [format_duration(window_ns)] if window_ns else []
+    return " or ".join([*window, *([f"{ended_max:,} that have ended"] if ended_max else [])]) or "for ever"
 
 
 def token_text(token: Mapping[str, str] | None) -> str:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any
 
 from ..raft.core.errors import CommandInvalid, OperationIdReused
 from ..raft.outbox.codec import Command
 from ..raft.ports import Answer, Wait
 from ..raft.values import InvalidValue, NotJson, parse, rounded
 from ..resources.common.settings import parse_duration
+from ..transport.client.api import Client
 
 
 def parse_json(text: str) -> Any:
@@ -32,30 +33,24 @@ def _format_hint(text: str) -> str:
     return ""
 
 
-class Submitter(Protocol):
-    """The part of the client that submits."""
-
-    async def submit(self, command: Command, *, wait: Wait = ..., timeout_s: float | None = ...) -> Answer: ...
-
-
 class ReplayingRounded:
     """A submitter that recognises a command which an earlier version stored with its long decimals rounded.
 
     The log does not say whether a stored number was rounded or written that way, so each such replay is reported.
     """
 
-    def __init__(self, client: Submitter, warn: Callable[[str], None]) -> None:
+    def __init__(self, client: Client, warn: Callable[[str], None]) -> None:
         self._client = client
         self._warn = warn
 
-    async def submit(self, command: Command, *, wait: Wait = Wait.DONE, timeout_s: float | None = None) -> Answer:
+    async def submit(self, command: Command, *, wait: Wait) -> Answer:
         try:
-            return await self._client.submit(command, wait=wait, timeout_s=timeout_s)
+            return await self._client.submit(command, wait=wait)
         except OperationIdReused:
             earlier = command._replace(payload=rounded(command.payload))
             if earlier == command:
                 raise
-        answer = await self._client.submit(earlier, wait=wait, timeout_s=timeout_s)
+        answer = await self._client.submit(earlier, wait=wait)
         self._warn(
             f"{command.operation_id} is stored with its long decimals rounded, as earlier versions did; "
             "this answer is for the rounded values"

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from ..raft.core.errors import FencepostError
 from ..resources.common.settings import did_you_mean
-from .app import Session, UsageProblem, run_async
+from .app import Session, UsageProblem
 
 if TYPE_CHECKING:
     from ..transport.client.api import Client
@@ -28,11 +28,7 @@ def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
     if session.render.machine or not _interactive():
         return
 
-    async def look() -> str:
-        async with session.client() as client:
-            return await _problem(client, resource, effect, _LOOKUP_S)
-
-    if problem := run_async(look):
+    if problem := session.run(lambda client: _problem(client, resource, effect, _LOOKUP_S)):
         sys.stderr.write(f"{problem}\nSubmit anyway, to wait until it is defined? [y/N] ")
         sys.stderr.flush()
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):

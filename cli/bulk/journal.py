@@ -1,9 +1,7 @@
-"""The resume file: which commands of a bulk submission have ended, and how.
+"""The resume file: an append-only list, in JSON lines, of the commands that have finished.
 
-JSON lines, only ever appended; the first names the format. A half-written last line (the process
-was killed) is ignored and closed off. It saves time and nothing else: without it every finished
-command would answer from its stored result. So a command's line is written after its outcome is
-known, without a sync of its own.
+It only saves time, since a finished command would be replayed anyway. So lines are not synced one by one, and a
+partial last line is dropped.
 """
 
 from __future__ import annotations
@@ -14,7 +12,6 @@ import json
 import os
 from collections.abc import Callable
 from pathlib import Path
-from types import TracebackType
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.fsync import fsync
@@ -57,9 +54,7 @@ class Journal:
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         try:
             if self._writable:
                 fsync(self._fd)

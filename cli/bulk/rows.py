@@ -97,10 +97,7 @@ def _name(value: Any, path: str, what: str) -> str:
 def _lane(value: Any, fields: Fields) -> str:
     if not fields.lane:
         return ""
-    found = find(value, fields.lane)
-    if found is _MISSING or found is None or found == "":
-        if fields.lane_required:
-            raise CommandInvalid(f"the line has no {fields.lane!r}, where --lane-field looks for the lane")
+    if not fields.lane_required and find(value, fields.lane) in (_MISSING, None, ""):
         return ""
     return _name(value, fields.lane, "lane")
 

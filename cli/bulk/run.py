@@ -1,9 +1,7 @@
-"""The bulk submission itself: many lanes side by side, each lane in the order of the file.
+"""Bulk submission: lanes run concurrently, each in file order.
 
-Order within a lane holds under retries and failovers because the next command of a lane is sent only
-when the one before it is known to be committed; its execution is awaited afterwards, by submitting
-the same id once more, which joins the one that is running. A lane whose command has no definite
-answer is held: what follows it is not sent.
+The next command of a lane is sent only once the previous one is committed, so order survives retries and failovers.
+Execution is then awaited by submitting the same id again. A command without a definite answer blocks its lane.
 """
 
 from __future__ import annotations
@@ -15,17 +13,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from ...raft.core.errors import (
-    CommandFailed,
-    CommandInvalid,
-    FencepostError,
-    OperationIdReused,
-    Outcome,
-)
+from ...raft.core.errors import CommandFailed, CommandInvalid, FencepostError, OperationIdReused, Outcome
 from ...raft.outbox.codec import Command
 from ...raft.outbox.operation import TERMINAL
 from ...raft.ports import Answer, Wait
-from ..payload import Submitter
+from ..payload import ReplayingRounded
 from .journal import Journal
 from .rows import Refusal, Row
 
@@ -46,10 +38,6 @@ class Fate(StrEnum):
     """Certainly not executed so far; the same line can be submitted again."""
     UNKNOWN = "unknown"
     """No definite answer. Submitting the same line again is safe."""
-
-
-FINAL = frozenset({Fate.DONE, Fate.REPLAYED, Fate.FAILED})
-"""What the journal remembers: these will answer the same for ever."""
 
 
 @dataclass(slots=True)
@@ -105,20 +93,17 @@ class BulkRun:
 
     def __init__(
         self,
-        client: Submitter,
-        *,
-        wait: Wait = Wait.DONE,
-        window: int = 256,
-        timeout_s: float | None = None,
-        stop_on_error: bool = False,
-        journal: Journal | None = None,
-        on_problem: Callable[[int, str, FencepostError, Fate], None] | None = None,
+        client: ReplayingRounded,
+        wait: Wait,
+        window: int,
+        stop_on_error: bool,
+        journal: Journal | None,
+        on_problem: Callable[[int, str, FencepostError, Fate], None],
     ) -> None:
         self.summary = Summary()
         self._client = client
         self._wait = wait
         self._window = window
-        self._timeout_s = timeout_s
         self._stop_on_error = stop_on_error
         self._journal = journal
         self._on_problem = on_problem
@@ -167,10 +152,7 @@ class BulkRun:
     async def _one(self, row: Row, before: asyncio.Future[bool] | None, settled: asyncio.Future[bool]) -> None:
         sent = False
         try:
-            if before is not None and not await before:
-                self._end(row.line, row.command.operation_id, Fate.NOT_SUBMITTED, None)
-                return
-            if self._stopped_before(row.line):
+            if (before is not None and not await before) or self._stopped_before(row.line):
                 self._end(row.line, row.command.operation_id, Fate.NOT_SUBMITTED, None)
                 return
             sent = True
@@ -190,7 +172,7 @@ class BulkRun:
         # Without a lane there is nobody to let pass, so one question is enough.
         first_wait = Wait.COMMITTED if command.lane else self._wait
         try:
-            answer = await self._client.submit(command, wait=first_wait, timeout_s=self._timeout_s)
+            answer = await self._client.submit(command, wait=first_wait)
         except FencepostError as error:
             if isinstance(error, (OperationIdReused, CommandInvalid)):
                 settled.set_result(True)  # definite: the lane's order does not suffer from going on
@@ -200,7 +182,7 @@ class BulkRun:
         replayed = answer.replayed
         if self._wait is Wait.DONE and not _ended(answer):
             try:
-                answer = await self._client.submit(command, wait=Wait.DONE, timeout_s=self._timeout_s)
+                answer = await self._client.submit(command, wait=Wait.DONE)
             except FencepostError as error:
                 # It is committed: whatever kept the answer away, only the outcome is open.
                 self._end(row.line, command.operation_id, Fate.UNKNOWN, error)
@@ -218,7 +200,7 @@ class BulkRun:
         summary.fates[fate] += 1
         if isinstance(error, OperationIdReused):
             summary.conflicts += 1
-        if self._journal is not None and command is not None and fate in FINAL and self._wait is Wait.DONE:
+        if self._journal is not None and command is not None and self._wait is Wait.DONE:
             self._journal.record(line, command, fate.value)
         if error is None:
             return
@@ -231,8 +213,7 @@ class BulkRun:
             summary.problems.append(
                 {"line": line, "id": operation_id, "fate": fate.value, "code": error.code, "message": error.message}
             )
-        if self._on_problem is not None:
-            self._on_problem(line, operation_id, error, fate)
+        self._on_problem(line, operation_id, error, fate)
 
 
 def _fate(error: FencepostError) -> Fate:

@@ -9,18 +9,14 @@ import click
 
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ..app import FencepostCommand, Session, current_session
-from ..output import Column, token_text
+from ..output import token_text
 from .member import SILENT_S, is_responsive, members_of
 from .status import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
 
 LAG_ENTRIES_MAX = 10_000
 """The lag at which a follower still counts as ready, as in ``/readyz``."""
 
-_COLUMNS = (
-    Column.of("what", "name"),
-    Column.of("ok"),
-    Column.of("found"),
-)
+_COLUMNS = ("what=name", "ok", "found")
 
 Row = dict[str, Any]
 

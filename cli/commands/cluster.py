@@ -14,7 +14,6 @@ from ...resources.common.settings import parse_address, parse_name, read_file_te
 from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, write_cluster
 from ...transport.address import is_wildcard
 from ..app import FencepostCommand, UsageProblem, current_session
-from ..output import Column
 
 _RESOURCE_EXAMPLE = """
 # A resource is what commands act on. Every node needs the same definitions.
@@ -63,7 +62,7 @@ def init(nodes: str, out: Path, cluster_id: str | None, resources: Path | None) 
         "next": starts,
     }
     if render.format != "table":
-        render.show("ClusterInit", body, [Column.of(key) for key in body])
+        render.show("ClusterInit", body, list(body))
         return
     render.line(f"cluster {cluster}: wrote {', '.join(str(path) for path in files)}")
     render.line("Start each node in a shell of its own:")

@@ -13,7 +13,7 @@ from ...raft.core.errors import CheckFailed, CommandFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.values import suggested
 from ..app import FencepostCommand, Session, current_session, run_async
-from ..output import Column, Renderer, token_text
+from ..output import Column
 
 if TYPE_CHECKING:
     from ...transport.client.api import Client
@@ -22,19 +22,28 @@ PAGE = 500
 POLL_S = 0.1
 
 
-def list_columns(render: Renderer) -> list[Column]:
-    return [
-        Column.of("id"),
-        Column.of("resource"),
-        Column.of("effect"),
-        Column.of("lane"),
-        Column.of("state"),
-        Column.of("index"),
-        Column.of("attempt"),
-        Column("token", lambda row: token_text(row.get("token"))),
-        Column("submitted", lambda row: render.time(row.get("submitted_ns"))),
-        Column.of("error"),
-    ]
+_IDENTITY = ("id", "resource", "effect", "lane", "state", "index")
+LIST_COLUMNS = (*_IDENTITY, "attempt", "token", "submitted=submitted_ns", "error")
+_TIMES = (
+    "submitted=submitted_ns",
+    "due=not_before_ns",
+    "deadline=deadline_ns",
+    "unwanted=cancel_asked_ns",
+    "finished=finished_ns",
+)
+_SHOW_COLUMNS = (
+    *_IDENTITY,
+    "term",
+    "attempt",
+    "token",
+    *_TIMES,
+    "result",
+    "error",
+    "waits for=waiting_reason",
+    "payload",
+)
+_ATTEMPT = Column("attempt", lambda row: row.get("attempt") or None)
+_HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
 
 
 def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
@@ -86,8 +95,8 @@ def list_commands(state: str | None, **filters: Any) -> None:
     render = session.render
     more = following is not None
     footer = [f"more: --after-index {following}"] if more else []
-    body = {"items": found, "next_after_index": following if more else None}
-    render.show("CommandList", body, list_columns(render), rows="items", footer=footer)
+    body = {"items": found, "next_after_index": following}
+    render.show("CommandList", body, LIST_COLUMNS, rows="items", footer=footer)
     if more and render.format in ("tsv", "jsonl"):
         # These formats have no footer.
         render.notice(footer[0])
@@ -109,53 +118,17 @@ def show(operation_id: str, history: bool) -> None:
         found.pop("history", None)
     render = session.render
     if history and render.format == "tsv":
-        render.show("CommandHistory", {"items": rows}, _history_columns(render), rows="items")
+        render.show("CommandHistory", {"items": rows}, _HISTORY_COLUMNS, rows="items")
         return
-    render.show("Command", found, _show_columns(render))
+    render.show("Command", found, _SHOW_COLUMNS)
     if history and render.format == "table":
         render.line("")
-        render.show("CommandHistory", {"items": rows}, _history_columns(render), rows="items")
+        render.show("CommandHistory", {"items": rows}, _HISTORY_COLUMNS, rows="items")
 
 
 async def get_command(client: Client, operation_id: str) -> Mapping[str, Any]:
     """The body of ``command.get``. Raises NotFound."""
-    found = await client.call("command.get", {"id": operation_id}, leader=True)
-    assert isinstance(found, dict)
-    return found
-
-
-def _show_columns(render: Renderer) -> list[Column]:
-    return [
-        Column.of("id"),
-        Column.of("resource"),
-        Column.of("effect"),
-        Column.of("lane"),
-        Column.of("state"),
-        Column.of("index"),
-        Column.of("term"),
-        Column.of("attempt"),
-        Column("token", lambda row: token_text(row.get("token"))),
-        Column("submitted", lambda row: render.time(row.get("submitted_ns"))),
-        Column("due", lambda row: render.time(row.get("not_before_ns"))),
-        Column("deadline", lambda row: render.time(row.get("deadline_ns"))),
-        Column("unwanted", lambda row: render.time(row.get("cancel_asked_ns"))),
-        Column("finished", lambda row: render.time(row.get("finished_ns"))),
-        Column.of("result"),
-        Column.of("error"),
-        Column("waits for", lambda row: row.get("waiting_reason")),
-        Column.of("payload"),
-    ]
-
-
-def _history_columns(render: Renderer) -> list[Column]:
-    return [
-        Column.of("index"),
-        Column("time", lambda row: render.time(row.get("time_ns"))),
-        Column.of("state"),
-        Column("attempt", lambda row: row.get("attempt") or None),
-        Column("token", lambda row: token_text(row.get("token"))),
-        Column.of("note"),
-    ]
+    return dict(await client.call("command.get", {"id": operation_id}, leader=True))
 
 
 @click.command(
@@ -172,7 +145,6 @@ def watch(operation_id: str) -> None:
 
 async def _watch(session: Session, operation_id: str) -> None:
     render = session.render
-    columns = _history_columns(render)
     seen = 0
     last = "unknown"
     limit_ns = session.settings.timeout_ns
@@ -181,9 +153,8 @@ async def _watch(session: Session, operation_id: str) -> None:
             while not render.closed:
                 found = await get_command(client, operation_id)
                 rows = found.get("history") or []
-                for row in rows[seen:]:
-                    _show_step(render, row, columns, first=seen == 0)
-                    seen += 1
+                render.follow("CommandStep", rows[seen:], _HISTORY_COLUMNS)
+                seen = max(seen, len(rows))
                 last = str(found["state"])
                 if last in TERMINAL:
                     break
@@ -198,11 +169,3 @@ async def _watch(session: Session, operation_id: str) -> None:
             f"command {operation_id} was committed and is {last}: {found.get('error') or 'no reason given'}",
             next_step=suggested("command show", operation_id, "--history"),
         )
-
-
-def _show_step(render: Renderer, row: Mapping[str, Any], columns: list[Column], *, first: bool) -> None:
-    if render.format in ("json", "jsonl"):
-        # A stream has one document per line in both JSON formats.
-        render.stream("CommandStep", row)
-        return
-    render.stream_row([column.title for column in columns] if first else None, [c.read(row) for c in columns])

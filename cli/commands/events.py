@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import click
 
 from ...raft.core.errors import FencepostError
-from ...resources.common.settings import DURATION
 from ..app import FencepostCommand, Session, current_session, run_async
-from ..output import Column, Renderer, token_text
-from .parameters import SettingType
-from .status import STATUS_TIMEOUT_S, require_answer
+from ..output import token_text
+from .status import STATUS_TIMEOUT_S, interval_option, require_answer, stages_text
 
 Row = dict[str, Any]
+_COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detail")
 
 
 @click.command(
@@ -28,21 +27,13 @@ Row = dict[str, Any]
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new events.")
 @click.option("--last", type=click.IntRange(0), default=100, show_default=True, help="How many events to show.")
-@click.option(
-    "--interval",
-    type=SettingType(DURATION),
-    default="500ms",
-    show_default=True,
-    metavar="DURATION",
-    help="The polling interval of --follow.",
-)
+@interval_option("500ms")
 def events(follow: bool, last: int, interval: int) -> None:
     run_async(lambda: _events(current_session(), follow, last, interval / 1e9))
 
 
 async def _events(session: Session, follow: bool, last: int, interval_s: float) -> None:
     render = session.render
-    columns = _columns(render)
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
         answers = await client.call_all("events", {}, discover=True)
         found = merged(answers)
@@ -52,14 +43,14 @@ async def _events(session: Session, follow: bool, last: int, interval_s: float) 
             for endpoint, answer in answers.items():
                 if isinstance(answer, FencepostError):
                     render.warning(f"{endpoint} does not answer; what happened there is missing")
-            render.show("ClusterEventList", {"items": rows}, columns, rows="items")
+            render.show("ClusterEventList", {"items": rows}, _COLUMNS, rows="items")
             return
         seen = set(found)
-        _show_rows(render, columns, rows, first=True)
+        render.follow("ClusterEvent", rows, _COLUMNS)
         while not render.closed:
             await asyncio.sleep(interval_s)
             found = merged(await client.call_all("events", {}, discover=True))
-            _show_rows(render, columns, [row for key, row in found.items() if key not in seen], first=False)
+            render.follow("ClusterEvent", [row for key, row in found.items() if key not in seen], _COLUMNS)
             seen |= set(found)
 
 
@@ -94,33 +85,20 @@ def _row(event: str, said: str, **more: Any) -> Row:
     return {**empty, "detail": said, **more}
 
 
+def _from_log(event: str, detail: str, record: Mapping[str, Any], *fields: str) -> Row:
+    copied = {name: record[name] for name in ("time_ns", "index", *fields)}
+    return _row(event, detail, term=int(record["token"]["term"]), **copied)
+
+
 def _elected(election: Mapping[str, Any]) -> Row:
-    stages = ", ".join(f"{stage['stage']} {stage['seconds']:.3f} s" for stage in election["stages"])
-    return _row(
-        "elected",
-        stages,
-        time_ns=election["time_ns"],
-        node=election["node"],
-        term=int(election["token"]["term"]),
-        index=election["index"],
-        stages=election["stages"],
-    )
+    return _from_log("elected", stages_text(election), election, "node", "stages")
 
 
 def _activated(activation: Mapping[str, Any]) -> Row:
     taken = [(activation["returned"], "taken over"), (activation["in_doubt"], "in doubt")]
     said = [f"token {token_text(activation['token'])}", *(f"{count} {what}" for count, what in taken if count)]
-    return _row(
-        "activated",
-        ", ".join(said),
-        time_ns=activation["time_ns"],
-        node=activation["holder"].partition("/")[0],
-        term=int(activation["token"]["term"]),
-        index=activation["index"],
-        resource=activation["resource"],
-        returned=activation["returned"],
-        in_doubt=activation["in_doubt"],
-    )
+    row = _from_log("activated", ", ".join(said), activation, "resource", "returned", "in_doubt")
+    return {**row, "node": activation["holder"].partition("/")[0]}
 
 
 def _local_event(happened: Row) -> Row:
@@ -136,25 +114,3 @@ def _local_event(happened: Row) -> Row:
         parts = (happened.get(name) for name in ("leader", "target", "reason"))
         said = ": ".join(part for part in parts if part)
     return {**_row(event, said), **happened}
-
-
-def _columns(render: Renderer) -> list[Column]:
-    return [
-        Column("time", lambda row: render.time(row["time_ns"])),
-        Column.of("event"),
-        Column.of("node"),
-        Column.of("term"),
-        Column.of("index"),
-        Column.of("resource"),
-        Column.of("detail"),
-    ]
-
-
-def _show_rows(render: Renderer, columns: Sequence[Column], rows: Sequence[Row], *, first: bool) -> None:
-    if render.format in ("json", "jsonl"):
-        for row in rows:
-            render.stream("ClusterEvent", row)
-        return
-    titles = [column.title for column in columns]
-    for number, row in enumerate(rows):
-        render.stream_row(titles if first and number == 0 else None, [column.read(row) for column in columns])

@@ -10,7 +10,6 @@ from ...raft.core.errors import NotFound
 from ...resources.common.settings import did_you_mean
 from ..app import FencepostCommand, current_session
 from ..explanations import EXPLANATIONS, describe
-from ..output import Column
 
 
 @click.command(
@@ -24,7 +23,7 @@ def explain(code: str | None) -> None:
     render = current_session().render
     if code is None:
         rows = [describe(known) for known in EXPLANATIONS]
-        columns = [Column.of("code"), Column.of("outcome"), Column.of("exit code", "exit_code"), Column.of("title")]
+        columns = ["code", "outcome", "exit code", "title"]
         render.show("ExplanationList", {"items": rows}, columns, rows="items")
         return
     known = code.upper().replace("-", "_")
@@ -38,4 +37,4 @@ def explain(code: str | None) -> None:
             render.line("")
             render.line(textwrap.fill(paragraph, 96, break_on_hyphens=False))
         return
-    render.show("Explanation", found, [Column.of(key) for key in found])
+    render.show("Explanation", found, list(found))

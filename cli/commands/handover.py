@@ -13,10 +13,10 @@ from .member import change
 HANDOVER_TIMEOUT_S = 30.0
 
 _COLUMNS = (
-    Column.of("leader"),
-    Column.of("term"),
-    Column("before", lambda row: row["previous_leader"]),
-    Column.of("drained"),
+    "leader",
+    "term",
+    "before=previous_leader",
+    "drained",
     Column("seconds", lambda row: f"{row['seconds']:.3f}"),
 )
 

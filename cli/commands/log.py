@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
@@ -18,15 +19,17 @@ from ...storage.reader import read_log
 from ...storage.recovery import Recovered
 from ..app import FencepostCommand, Session, current_session, run_async
 from ..entries import entry_json, summary
-from ..output import Column
+from ..output import Column, Columns
 
-ASK_TIMEOUT_S = 10.0
 POLL_S = 0.2
 """How often --follow looks for more."""
 LAST = 10
 """How many entries ``tail`` shows."""
 
-_TITLES = ("index", "term", "time", "kind", "bytes", "content")
+_INDEX = Column("index", lambda row: f"{row['index']}{'' if row['committed'] else '?'}")
+_FIELDS = ("term", "time=time_ns", "kind=entry_kind", "bytes")
+Batches = AsyncGenerator[list[dict[str, Any]], None]
+"""The last entries, then each batch of new ones."""
 
 _data_dir = click.option(
     "--data-dir",
@@ -69,16 +72,16 @@ def verify(directory: Path) -> None:
         "snapshot_index": None if snapshot is None else snapshot.last_index,
         "snapshot_bytes": None if snapshot is None else snapshot.size_bytes,
     }
-    columns = [
-        Column.of("directory"),
-        Column.of("verified"),
-        Column("cluster", lambda row: row["cluster_id"]),
-        Column.of("incarnation"),
-        Column.of("node"),
-        Column("instance", lambda row: row["instance_id"]),
-        Column.of("boot"),
-        Column.of("term"),
-        Column.of("voted for"),
+    columns: Columns = [
+        "directory",
+        "verified",
+        "cluster=cluster_id",
+        "incarnation",
+        "node",
+        "instance=instance_id",
+        "boot",
+        "term",
+        "voted for",
         Column("entries", _entries),
         Column("committed", lambda row: f"up to {row['commit_index']}, as far as the node knew"),
         Column("snapshot", lambda row: row["snapshot_index"] and f"up to {row['snapshot_index']}"),
@@ -108,28 +111,32 @@ def _entries(row: Mapping[str, Any]) -> str:
 @click.option("-n", "number", type=click.IntRange(min=0), default=LAST, show_default=True, help="How many.")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new entries.")
 def tail(data_dir: Path | None, number: int, follow: bool) -> None:
-    run_async(lambda: _tail(current_session(), data_dir, number, follow))
+    session = current_session()
+    columns = (_INDEX, *_FIELDS, Column("content", summary))
+
+    async def show() -> None:
+        async with aclosing(_tail_directory(data_dir, number) if data_dir else _tail_node(session, number)) as batches:
+            if not follow:
+                session.render.show("EntryList", {"items": await anext(batches)}, columns, rows="items")
+            while follow and not session.render.closed:
+                session.render.follow("Entry", await anext(batches), columns)
+
+    run_async(show)
 
 
-async def _tail(session: Session, data_dir: Path | None, number: int, follow: bool) -> None:
-    if data_dir is not None:
-        await _tail_directory(session, data_dir, number, follow)
-        return
-    async with session.client(timeout_s=ASK_TIMEOUT_S) as client:
+async def _tail_node(session: Session, number: int) -> Batches:
+    async with session.client(timeout_s=10.0) as client:
         body = await client.call("log.entries", {"last": number, "limit": number})
         rows = _rows(body["entries"])
         while body["entries"] and len(rows) < number:  # Pages are limited in size.
             body = await client.call("log.entries", {"after_index": rows[-1]["index"], "limit": number - len(rows)})
             rows += _rows(body["entries"])
-        if not follow:
-            _show(session, rows)
-            return
-        _stream(session, rows, first=True)
+        yield rows
         after = rows[-1]["index"] if rows else body["commit_index"]
-        while not session.render.closed:
+        while True:
             body = await client.call("log.entries", {"after_index": after})
             rows = _rows(body["entries"])
-            _stream(session, rows)
+            yield rows
             if rows:
                 after = rows[-1]["index"]
             else:
@@ -141,16 +148,13 @@ def _rows(entries: Sequence[Sequence[Any]]) -> list[dict[str, Any]]:
     return [{**entry_json(Entry(*entry)), "committed": True} for entry in entries]
 
 
-async def _tail_directory(session: Session, path: Path, number: int, follow: bool) -> None:
+async def _tail_directory(path: Path, number: int) -> Batches:
     log = read_log(path)
     rows = _rows_of(log, max(log.last_index - number, 0))
-    if not follow:
-        _show(session, rows)
-        return
-    _stream(session, rows, first=True)
+    yield rows
     after, stamp = log.last_index, _stamp(path)
     open_terms = _open_terms(rows)
-    while not session.render.closed:
+    while True:
         await asyncio.sleep(POLL_S)
         now = _stamp(path)
         if now == stamp:
@@ -160,7 +164,7 @@ async def _tail_directory(session: Session, path: Path, number: int, follow: boo
         while after in open_terms and _term_at(log, after) != open_terms[after]:
             after -= 1
         rows = _rows_of(log, after)
-        _stream(session, rows)
+        yield rows
         open_terms = {**{index: term for index, term in open_terms.items() if index <= after}, **_open_terms(rows)}
         after = max(after, log.last_index)
 
@@ -202,13 +206,18 @@ def _stamp(path: Path) -> tuple[tuple[str, int, int], ...]:
 @_data_dir
 def get(index: int, data_dir: Path | None) -> None:
     session = current_session()
-    row = run_async(lambda: _ask(session, index)) if data_dir is None else _read(data_dir, index)
-    columns = [
-        Column.of("index"),
-        Column.of("term"),
-        Column("time", lambda row: session.render.time(row["time_ns"])),
-        Column.of("kind", "entry_kind"),
-        Column.of("bytes"),
+    if data_dir is None:
+        body = session.run(lambda client: client.call("log.entries", {"after_index": index - 1, "limit": 1}))
+        rows, first, end = _rows(body["entries"]), body["first_index"], f"committed up to {body['commit_index']}"
+    else:
+        log = read_log(data_dir)
+        rows, first, end = _rows_of(log, index - 1), log.previous_index + 1, f"its last entry is {log.last_index}"
+    if not rows or (row := rows[0])["index"] != index:
+        why = f"it was compacted into a snapshot; the first remaining entry is {first}" if index < first else end
+        raise NotFound(f"no entry {index}: {why}", next_step="fencepost log tail")
+    columns: Columns = [
+        "index",
+        *_FIELDS,
         Column("committed", lambda row: "yes" if row["committed"] else "not known"),
         *(Column(name.replace("_", " "), _of(name)) for name in row["content"]),
     ]
@@ -217,57 +226,3 @@ def get(index: int, data_dir: Path | None) -> None:
 
 def _of(name: str) -> Any:
     return lambda row: row["content"][name]
-
-
-async def _ask(session: Session, index: int) -> dict[str, Any]:
-    async with session.client(timeout_s=ASK_TIMEOUT_S) as client:
-        body = await client.call("log.entries", {"after_index": index - 1, "limit": 1})
-    rows = _rows(body["entries"])
-    if not rows or rows[0]["index"] != index:
-        raise _missing(index, body["first_index"], body["commit_index"], "committed up to")
-    return rows[0]
-
-
-def _read(path: Path, index: int) -> dict[str, Any]:
-    log = read_log(path)
-    rows = [row for row in _rows_of(log, index - 1)[:1] if row["index"] == index]
-    if not rows:
-        raise _missing(index, log.previous_index + 1, log.last_index, "its last entry is")
-    return rows[0]
-
-
-def _missing(index: int, first: int, last: int, what: str) -> NotFound:
-    if index < first:
-        why = f"it was compacted into a snapshot; the first remaining entry is {first}"
-    else:
-        why = f"{what} {last}"
-    return NotFound(f"no entry {index}: {why}", next_step="fencepost log tail")
-
-
-# -- shown ------------------------------------------------------------------------------------------
-
-
-def _cells(session: Session, row: Mapping[str, Any]) -> list[Any]:
-    mark = "" if row["committed"] else "?"
-    return [
-        f"{row['index']}{mark}", row["term"], session.render.time(row["time_ns"]), row["entry_kind"], row["bytes"],
-        summary(row),
-    ]  # fmt: skip
-
-
-def _show(session: Session, rows: list[dict[str, Any]]) -> None:
-    def cell(place: int) -> Any:
-        return lambda row: _cells(session, row)[place]
-
-    columns = [Column(title, cell(place)) for place, title in enumerate(_TITLES)]
-    session.render.show("EntryList", {"items": rows}, columns, rows="items")
-
-
-def _stream(session: Session, rows: list[dict[str, Any]], *, first: bool = False) -> None:
-    titles: Sequence[str] | None = _TITLES if first else None
-    for row in rows:
-        if session.render.machine:
-            session.render.stream("Entry", row)
-        else:
-            session.render.stream_row(titles, _cells(session, row))
-            titles = None

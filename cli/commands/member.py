@@ -20,7 +20,7 @@ from ..app import (
     dry_run_option,
     yes_option,
 )
-from ..output import Column, HalfDone
+from ..output import Column, Columns, HalfDone
 
 if TYPE_CHECKING:
     from ...transport.client.api import Client
@@ -31,11 +31,11 @@ SILENT_S = 5.0
 """A member that has not answered the leader for longer counts as down."""
 
 _CHANGE_COLUMNS = (
-    Column.of("node"),
-    Column.of("part"),
+    "node",
+    "part",
     Column("dry run", lambda row: row["dry_run"] or None),
-    Column.of("index"),
-    Column.of("term"),
+    "index",
+    "term",
     Column("voters", lambda row: " ".join(row["configuration"]["voters"])),
     Column("learners", lambda row: " ".join(row["configuration"]["learners"])),
     Column("joint", lambda row: row["configuration"]["joint"] or None),
@@ -63,14 +63,14 @@ def list_members(stale: bool) -> None:
     if stale:
         age = body["read"]["age_s"]
         footer.append("not confirmed; " + ("of unknown age" if age is None else f"at most {age:.1f} s old"))
-    columns = [
-        Column.of("node"),
-        Column.of("part"),
+    columns: Columns = [
+        "node",
+        "part",
         Column("leader", lambda row: row["leader"] or None),
-        Column.of("address"),
-        Column.of("connected"),
-        Column("match", lambda row: row["match_index"]),
-        Column.of("behind"),
+        "address",
+        "connected",
+        "match=match_index",
+        "behind",
         Column("last heard", _last_heard),
     ]
     session.render.show("MemberList", {"items": body.pop("members"), **body}, columns, rows="items", footer=footer)
@@ -138,7 +138,7 @@ def add(node: str, address: str, learner: bool, dry_run: bool) -> None:
     if not learner and not dry_run:
         session.render.notice(f"{node} is a learner, at index {done['index']}; a voter once it has caught up")
         done = _promote_added(session, node, deadline)
-    show_change(session, "add", node, "learner" if learner else "voter", done)
+    show_change("add", node, "learner" if learner else "voter", done)
 
 
 def check_new_node(node: str, address: str) -> None:
@@ -177,7 +177,7 @@ def _promote_added(session: Session, node: str, deadline: float) -> dict[str, An
 def promote(node: str, dry_run: bool) -> None:
     session = current_session()
     done = change(session, "member.promote", session.deadline(CHANGE_TIMEOUT_S), node=node, dry_run=dry_run)
-    show_change(session, "promote", node, "voter", done)
+    show_change("promote", node, "voter", done)
 
 
 # -- remove -----------------------------------------------------------------------------------------
@@ -200,7 +200,7 @@ def remove(node: str, dry_run: bool, yes: bool) -> None:
     plan = change(session, "member.remove", deadline, node=node, dry_run=True)
     warnings = consequences(members, plan["configuration"], node)
     if dry_run:
-        show_change(session, "remove", node, "none", plan, warnings)
+        show_change("remove", node, "none", plan, warnings)
         return
     for warning in warnings:
         session.render.warning(warning)
@@ -211,7 +211,7 @@ def remove(node: str, dry_run: bool, yes: bool) -> None:
         moved = change(session, "cluster.transfer_leader", deadline)
         session.render.notice(f"{moved['leader']} leads now, in term {moved['term']}")
     done = change(session, "member.remove", deadline, node=node)
-    show_change(session, "remove", node, "none", done, footer=[f"stop the process of {node}: it is no longer a member"])
+    show_change("remove", node, "none", done)
 
 
 def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any], node: str) -> list[str]:
@@ -258,15 +258,7 @@ def change(session: Session, method: str, deadline: float, **parameters: Any) ->
         raise
 
 
-def show_change(
-    session: Session,
-    action: str,
-    node: str,
-    part: str,
-    done: Mapping[str, Any],
-    warnings: Sequence[str] = (),
-    footer: Sequence[str] = (),
-) -> None:
+def show_change(action: str, node: str, part: str, done: Mapping[str, Any], warnings: Sequence[str] = ()) -> None:
     configuration = done["configuration"]
     body = {
         "action": action,
@@ -278,4 +270,7 @@ def show_change(
         "configuration": configuration,
         "warnings": list(warnings),
     }
-    session.render.show("MemberChange", body, _CHANGE_COLUMNS, footer=[_strength(configuration), *warnings, *footer])
+    footer = [_strength(configuration), *warnings]
+    if action == "remove" and not body["dry_run"]:
+        footer.append(f"stop the process of {node}: it is no longer a member")
+    current_session().render.show("MemberChange", body, _CHANGE_COLUMNS, footer=footer)

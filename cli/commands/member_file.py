@@ -19,7 +19,6 @@ from ...runtime.config import NodeConfiguration
 from ...runtime.config_file import load
 from ...transport.address import dialable
 from ..app import FencepostCommand, UsageProblem, current_session
-from ..output import Column
 from .member import check_new_node, members_of
 
 OWN_TABLES = frozenset({"cluster", "node", "peers"})
@@ -77,7 +76,7 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
     start = f"fencepost node start --config {shlex.quote(str(out))}"
     body = {"node": node, "file": str(out), "next": [start, f"fencepost member add {node} {address}"]}
     if session.render.format != "table":
-        session.render.show("MemberConfig", body, [Column.of(key) for key in body])
+        session.render.show("MemberConfig", body, list(body))
         return
     session.render.line(f"wrote {out}. Start the node, then add it:")
     for line in body["next"]:

@@ -11,8 +11,8 @@ import click
 from ...raft import values
 from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
-from ..output import PARTLY_COMMITTED, Column
-from .command import filter_options, find_commands, get_command, list_columns
+from ..output import PARTLY_COMMITTED
+from .command import LIST_COLUMNS, filter_options, find_commands, get_command
 from .request_batch import RequestBatch, Send
 
 _STATES = {
@@ -23,14 +23,7 @@ _STATES = {
 }
 """The values of ``--state`` for each request."""
 
-_COLUMNS = (
-    Column.of("id"),
-    Column.of("answer", "did"),
-    Column.of("definite"),
-    Column.of("state"),
-    Column.of("attempt"),
-    Column.of("error"),
-)
+_COLUMNS = ("id", "answer=did", "definite", "state", "attempt", "error")
 
 _SELECTION_HELP = (
     "\n\nGive an ID, or select commands with filters or --all. A selection asks for confirmation, and --timeout "
@@ -163,7 +156,7 @@ def _run(
     if dry_run:
         body = {"action": verb, "dry_run": True, "matched": len(rows), "items": rows}
         footer = [f"would {verb} {_describe(rows)}; nothing was changed"]
-        session.render.show("CommandList", body, list_columns(session.render), rows="items", footer=footer)
+        session.render.show("CommandList", body, LIST_COLUMNS, rows="items", footer=footer)
         return
     if rows and not yes:
         confirm(f"{verb.capitalize()} {_describe(rows)}")

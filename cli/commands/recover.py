@@ -14,9 +14,9 @@ from ...raft.core.configuration import Configuration
 from ...raft.node.admin.members import configuration_json
 from ...runtime.logs import configure_logging
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
-from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
-from ..offline import members_text
-from ..output import Column
+from ..app import FencepostCommand, UsageProblem, confirm, current_session, dry_run_option, yes_option
+from ..offline import MEMBERS, members_text
+from ..output import Column, Columns
 from .cluster import parse_nodes
 
 
@@ -60,26 +60,20 @@ def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | 
             next_step=f"{again} --dry-run",
         )
     members = {} if nodes is None else parse_nodes(nodes)
+
+    def configure(found: Prospect) -> Configuration:
+        return recovered_configuration(found.identity.node_id, members, found.configuration.retired)
+
     prospect = look(data_dir, incarnation=incarnation or 0)
-    configuration = _configuration(prospect, members)
+    configuration = configure(prospect)
     warnings = consequences(prospect)
-    if dry_run:
-        _show(session, data_dir, prospect, configuration, warnings, dry_run=True)
-        return
-    for warning in warnings:
-        session.render.warning(warning)
-    if not yes:
-        confirm(f"Recover from {prospect.identity.node_id} alone", cluster_id=prospect.identity.cluster_id)
-    done = force_recovery(
-        data_dir,
-        lambda found: _configuration(found, members),
-        incarnation=incarnation or 0,
-    )
-    _show(session, data_dir, done, configuration, warnings, dry_run=False)
-
-
-def _configuration(prospect: Prospect, members: Mapping[str, str]) -> Configuration:
-    return recovered_configuration(prospect.identity.node_id, members, prospect.configuration.retired)
+    if not dry_run:
+        for warning in warnings:
+            session.render.warning(warning)
+        if not yes:
+            confirm(f"Recover from {prospect.identity.node_id} alone", cluster_id=prospect.identity.cluster_id)
+        prospect = force_recovery(data_dir, configure, incarnation=incarnation or 0)
+    _show(data_dir, prospect, configuration, warnings, dry_run)
 
 
 def consequences(prospect: Prospect) -> list[str]:
@@ -111,15 +105,7 @@ def consequences(prospect: Prospect) -> list[str]:
     return found
 
 
-def _show(
-    session: Session,
-    data_dir: Path,
-    prospect: Prospect,
-    configuration: Configuration,
-    warnings: list[str],
-    *,
-    dry_run: bool,
-) -> None:
+def _show(data_dir: Path, prospect: Prospect, configuration: Configuration, warnings: list[str], dry_run: bool) -> None:
     body = {
         "directory": str(data_dir),
         "cluster_id": prospect.identity.cluster_id,
@@ -136,20 +122,20 @@ def _show(
         "configuration": configuration_json(configuration),
         "warnings": warnings,
     }
-    columns = [
-        Column.of("directory"),
-        Column("cluster", lambda row: row["cluster_id"]),
-        Column.of("node"),
+    columns: Columns = [
+        "directory",
+        "cluster=cluster_id",
+        "node",
         Column("dry run", lambda row: row["dry_run"] or None),
         Column("incarnation", _incarnation),
-        Column("last term", lambda row: row["last_term"]),
-        Column("last index", lambda row: row["last_index"]),
+        "last term",
+        "last index",
         Column("committed", lambda row: f"up to {row['commit_index']}, as far as it knew"),
         Column("members before", lambda row: members_text(row["previous_configuration"])),
-        Column("members", lambda row: members_text(row["configuration"])),
+        MEMBERS,
     ]
     footer = list(warnings) if dry_run else _next(prospect.identity.node_id, configuration)
-    session.render.show("ClusterRecover", body, columns, footer=footer)
+    current_session().render.show("ClusterRecover", body, columns, footer=footer)
 
 
 def _incarnation(row: Mapping[str, Any]) -> str:

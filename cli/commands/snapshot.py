@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shlex
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -28,8 +30,8 @@ from ...storage.backup_files import (
 from ...storage.disk import RealDisk
 from ...storage.restoring import restore_directory, restored_configuration
 from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
-from ..offline import committed_state, counts_of, label_json, members_text, read_contents
-from ..output import Column
+from ..offline import MEMBERS, committed_state, counts_of, label_json, read_contents
+from ..output import Column, Columns
 from .cluster import parse_nodes
 from .status import STATUS_TIMEOUT_S, statuses
 
@@ -79,31 +81,36 @@ def save(file: Path, source: str | None, data_dir: Path | None, force: bool) -> 
         _save_offline(current_session(), file, data_dir, force)
 
 
-def _save_offline(session: Session, file: Path, data_dir: Path, force: bool) -> None:
-    identity, state = committed_state(data_dir)
-    label = BackupLabel(
-        identity.cluster_id, identity.incarnation, identity.node_id, _program(), time.time_ns(), state.label
-    )
+@contextmanager
+def _saving(file: Path, force: bool, origin: tuple[str, int, str], snapshot: Snapshot) -> Iterator[BackupDraft]:
+    """Publish and show the file if the block succeeds. ``origin`` is the cluster id, incarnation and node id."""
+    label = BackupLabel(*origin, metadata.version("fencepost"), time.time_ns(), snapshot)
     draft = BackupDraft(RealDisk(), file, label, overwrite=force)
     try:
-        for chunk in state.contents:
-            draft.append(chunk)
+        yield draft
         made = draft.publish()
     except BaseException:
         draft.discard()
         raise
-    if state.last_index > made.label.snapshot.last_index:
+    current_session().render.show("SnapshotSave", backup_json(made), _COLUMNS)
+
+
+def _save_offline(session: Session, file: Path, data_dir: Path, force: bool) -> None:
+    identity, state = committed_state(data_dir)
+    with _saving(file, force, (identity.cluster_id, identity.incarnation, identity.node_id), state.label) as draft:
+        for chunk in state.contents:
+            draft.append(chunk)
+    if state.last_index > state.label.last_index:
         session.render.warning(
             f"the log of {data_dir} goes on to index {state.last_index}; everything after index "
-            f"{made.label.snapshot.last_index} was not known to be committed there, and is not in the file"
+            f"{state.label.last_index} was not known to be committed there, and is not in the file"
         )
-    _show_saved(session, made)
 
 
 async def _save_online(session: Session, file: Path, source: str | None, force: bool) -> None:
     async with session.client(timeout_s=SAVE_TIMEOUT_S) as client:
         endpoint = source or await _leader(client)
-        begun = await _begin(client, endpoint)
+        begun = await _call(client, endpoint, "snapshot.begin", Busy)
         snapshot = Snapshot(
             begun["last_index"],
             begun["last_term"],
@@ -111,17 +118,13 @@ async def _save_online(session: Session, file: Path, source: str | None, force: 
             decode_configuration(begun["configuration"]),
             begun["configuration_index"],
         )
-        label = BackupLabel(
-            begun["cluster_id"], begun["incarnation"], begun["node_id"], _program(), time.time_ns(), snapshot
-        )
-        draft = BackupDraft(RealDisk(), file, label, overwrite=force)
-        try:
-            await _download(client, endpoint, begun["session"], draft)
-            made = draft.publish()
-        except BaseException:
-            draft.discard()
-            raise
-    _show_saved(session, made)
+        with _saving(file, force, (begun["cluster_id"], begun["incarnation"], begun["node_id"]), snapshot) as draft:
+            for at in itertools.count():
+                part = await _call(client, endpoint, "snapshot.next", NoEndpoint, session=begun["session"], sequence=at)
+                draft.append(part["data"])
+                if part["last"]:
+                    break
+            await client.call("snapshot.end", {"session": begun["session"]}, endpoint=endpoint)
 
 
 async def _leader(client: Client) -> str:
@@ -136,41 +139,13 @@ async def _leader(client: Client) -> str:
     raise NoLeader("no leader to save from; nothing was written", next_step="fencepost status")
 
 
-async def _begin(client: Client, endpoint: str) -> dict[str, Any]:
+async def _call(client: Client, endpoint: str, method: str, retry_on: type[Exception], **parameters: Any) -> Any:
     for _ in range(TRIES - 1):
         try:
-            return dict(await client.call("snapshot.begin", {}, endpoint=endpoint))
-        except Busy:
-            await asyncio.sleep(PAUSE_S)
-    return dict(await client.call("snapshot.begin", {}, endpoint=endpoint))
-
-
-async def _download(client: Client, endpoint: str, session: str, draft: BackupDraft) -> None:
-    sequence = 0
-    while True:
-        part = await _part(client, endpoint, {"session": session, "sequence": sequence})
-        draft.append(part["data"])
-        if part["last"]:
-            await client.call("snapshot.end", {"session": session}, endpoint=endpoint)
-            return
-        sequence += 1
-
-
-async def _part(client: Client, endpoint: str, parameters: dict[str, Any]) -> Mapping[str, Any]:
-    for _ in range(TRIES - 1):
-        try:
-            return dict(await client.call("snapshot.next", parameters, endpoint=endpoint))
-        except NoEndpoint:
-            continue
-    return dict(await client.call("snapshot.next", parameters, endpoint=endpoint))
-
-
-def _program() -> str:
-    return metadata.version("fencepost")
-
-
-def _show_saved(session: Session, made: BackupFile) -> None:
-    session.render.show("SnapshotSave", backup_json(made), _columns(session))
+            return await client.call(method, parameters, endpoint=endpoint)
+        except retry_on as error:
+            await asyncio.sleep(PAUSE_S if isinstance(error, Busy) else 0)
+    return await client.call(method, parameters, endpoint=endpoint)
 
 
 def backup_json(file: BackupFile) -> dict[str, Any]:
@@ -186,21 +161,20 @@ def backup_json(file: BackupFile) -> dict[str, Any]:
     }
 
 
-def _columns(session: Session) -> list[Column]:
-    return [
-        Column.of("file"),
-        Column("cluster", lambda row: row["cluster_id"]),
-        Column.of("incarnation"),
-        Column("from", lambda row: row["node"]),
-        Column.of("index"),
-        Column.of("term"),
-        Column("time", lambda row: session.render.time(row["time_ns"])),
-        Column("saved", lambda row: session.render.time(row["saved_ns"])),
-        Column("program", lambda row: f"fencepost {row['program']}"),
-        Column("members", lambda row: members_text(row["configuration"])),
-        Column("bytes", lambda row: f"{row['size_bytes']:,}"),
-        Column.of("checksum"),
-    ]
+_COLUMNS: Columns = [
+    "file",
+    "cluster=cluster_id",
+    "incarnation",
+    "from=node",
+    "index",
+    "term",
+    "time=time_ns",
+    "saved=saved_ns",
+    Column("program", lambda row: f"fencepost {row['program']}"),
+    MEMBERS,
+    Column("bytes", lambda row: f"{row['size_bytes']:,}"),
+    "checksum",
+]
 
 
 # -- inspect ----------------------------------------------------------------------------------------
@@ -220,9 +194,9 @@ def inspect(file: Path) -> None:
     machine, application = read_contents(backup_contents(RealDisk(), found), found.label.snapshot.last_index)
     commands = counts_of(machine)
     body = {**backup_json(found), "verified": True, "commands": commands, "state_machine": application.summary}
-    columns = [
-        *_columns(session),
-        Column("verified", lambda row: row["verified"]),
+    columns: Columns = [
+        *_COLUMNS,
+        "verified",
         Column("state machine", lambda _: application.summary and _APPLICATION.format(**application.summary)),
         *(Column(f"commands of {name}", _counts(name)) for name in commands),
     ]
@@ -292,15 +266,7 @@ def restore(file: Path, directory: Path, node: str, nodes: str | None, incarnati
         **label_json(made.snapshot),
         "next": commands,
     }
-    columns = [
-        Column.of("directory"),
-        Column("cluster", lambda row: row["cluster_id"]),
-        Column.of("node"),
-        Column.of("incarnation"),
-        Column.of("index"),
-        Column.of("term"),
-        Column("members", lambda row: members_text(row["configuration"])),
-    ]
+    columns: Columns = ["directory", "cluster=cluster_id", "node", "incarnation", "index", "term", MEMBERS]
     footer = []
     if others:
         footer += ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]

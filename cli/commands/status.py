@@ -11,7 +11,7 @@ import click
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
 from ...resources.common.settings import DURATION, format_duration
 from ..app import FencepostCommand, Session, current_session, run_async
-from ..output import Column, Renderer
+from ..output import Column, Renderer, retention_text
 from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
 from .parameters import SettingType
 from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings
@@ -23,18 +23,23 @@ STATUS_TIMEOUT_S = 2.0
 """The limit for one round of queries, so that a frozen node does not use up the whole timeout."""
 
 _COLUMNS = (
-    Column.of("endpoint"),
-    Column.of("node"),
+    "endpoint",
+    "node",
     Column("role", lambda row: (row["part"] or row["role"]) if row["reachable"] else "unreachable"),
-    Column.of("term"),
-    Column.of("leader"),
-    Column.of("commit"),
-    Column.of("applied"),
+    "term",
+    "leader",
+    "commit",
+    "applied",
     Column("snapshot", lambda row: row["snapshot_index"] or None),
     Column("resources", lambda row: " ".join(f"{name}:{state}" for name, state in row["activation"].items())),
-    Column("pending", lambda row: row["pending"]),
-    Column("note", lambda row: row["error"]),
+    "pending",
+    "note=error",
 )
+
+
+def interval_option(default: str) -> Callable[[Any], Any]:
+    kind, text = SettingType(DURATION), "The polling interval."
+    return click.option("--interval", type=kind, default=default, show_default=True, metavar="DURATION", help=text)
 
 
 @click.command(
@@ -44,14 +49,7 @@ _COLUMNS = (
     "majority of voters name it or it holds its lease. Exit code 3 if no node answers, 4 if there is no leader.",
 )
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
-@click.option(
-    "--interval",
-    type=SettingType(DURATION),
-    default="1s",
-    show_default=True,
-    metavar="DURATION",
-    help="Pause between refreshes of --watch.",
-)
+@interval_option("1s")
 def status(watch: bool, interval: int) -> None:
     run_async(lambda: _status(current_session(), watch, interval / 1e9))
 
@@ -78,7 +76,13 @@ async def statuses(client: Client, timeout_s: float | None = None) -> dict[str, 
 
 
 def show(render: Renderer, body: Mapping[str, Any]) -> None:
-    footer = [_leader_line(body), *member_lines(body["members"]), *_election_line(body), *_outbox_line(body)]
+    footer = [_leader_line(body), *member_lines(body["members"])]
+    if last := body["last_election"]:
+        footer.append(f"last election: {last['node']} in term {last['token']['term']}: {stages_text(last)}")
+    if outbox := body["outbox"]:
+        kept = f"{outbox['operations']:,} remembered, {outbox['forgotten']:,} forgotten"
+        retention = retention_text(outbox["retention_ns"], outbox["retention_count"])
+        footer.append(f"commands: {kept}; retention {retention}")
     footer += blocked_lane_lines(body["blocked_lanes"])
     render.show("Status", body, _COLUMNS, rows="nodes", footer=footer)
     for warning in body["warnings"]:
@@ -119,7 +123,8 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
     errors = [f"{name}: {each['last_error']}" for name, each in resources.items() if each.get("last_error")]
     undefined = answer.get("undefined") or {}
     errors += [f"{name}: not defined here, and {count} waiting for it" for name, count in undefined.items()]
-    errors += _differences(answer.get("state_digest"))
+    if differences := (answer.get("state_digest") or {}).get("differences"):
+        errors.append(f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED")
     errors += [*sent_snapshots(answer), *([f"hands over to {to}"] if (to := answer.get("transfer_to")) else [])]
     return {
         "endpoint": endpoint,
@@ -146,13 +151,6 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
         "pid": answer.get("pid"),
         "version": answer.get("version"),
     }
-
-
-def _differences(digest: Mapping[str, Any] | None) -> list[str]:
-    """A note if this node's state has differed from another node's since it started."""
-    if not digest or not digest["differences"]:
-        return []
-    return [f"its state differs from another node's ({digest['differences']} times): fencepost explain STATE_DIVERGED"]
 
 
 def _failure(endpoint: str, error: FencepostError) -> str:
@@ -204,31 +202,14 @@ def _last_election(bodies: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
     return max(known, key=lambda each: int(each["token"]["term"])) if known else None
 
 
-def _election_line(body: Mapping[str, Any]) -> list[str]:
-    last = body["last_election"]
-    if last is None:
-        return []
-    stages = ", ".join(f"{stage['stage']} {stage['seconds']:.3f} s" for stage in last["stages"])
-    return [f"last election: {last['node']} in term {last['token']['term']}: {stages}"]
+def stages_text(election: Mapping[str, Any]) -> str:
+    return ", ".join(f"{stage['stage']} {stage['seconds']:.3f} s" for stage in election["stages"])
 
 
 def _outbox(bodies: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
     """Retention counts from the node that has applied the most."""
     known = [body for body in bodies if body.get("outbox")]
     return dict(max(known, key=lambda body: int(body["applied_index"]))["outbox"]) if known else None
-
-
-def _outbox_line(body: Mapping[str, Any]) -> list[str]:
-    outbox = body["outbox"]
-    if outbox is None:
-        return []
-    kept = f"{outbox['operations']:,} remembered, {outbox['forgotten']:,} forgotten"
-    return [f"commands: {kept}; retention {_retention_text(outbox['retention_ns'], outbox['retention_count'])}"]
-
-
-def _retention_text(window_ns: int, ended_max: int) -> str:
-    window = [format_duration(window_ns)] if window_ns else []
-    return " or ".join([*window, *([f"{ended_max:,} that have ended"] if ended_max else [])]) or "for ever"
 
 
 def _warnings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -238,7 +219,11 @@ def _warnings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
         ("incarnation", "the nodes are of different incarnations of the cluster, and refuse each other", str),
         ("definitions_digest", "the nodes' resource and effect definitions differ", str),
         # Each leader sets its own, so retention would change with the leader.
-        ("retention_wanted", "the nodes' [outbox] retention differs, and the leader's counts", _retention_wanted),
+        (
+            "retention_wanted",
+            "the nodes' [outbox] retention differs, and the leader's counts",
+            lambda wanted: retention_text(wanted["window_ns"], wanted["ended_max"]),
+        ),
         # A leader trusts its lease for its own election timeout, while the others wait for theirs.
         (
             "timing",
@@ -259,10 +244,6 @@ def _warnings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
             reserve = "" if disk.get("reserve_held") else ", and the reserve is used up"
             found.append(f"{body['node_id']} has {disk['free_bytes'] >> 20} MiB left on its disk{reserve}")
     return found
-
-
-def _retention_wanted(wanted: Mapping[str, int]) -> str:
-    return _retention_text(wanted["window_ns"], wanted["ended_max"])
 
 
 def _timing_text(timing: Mapping[str, int]) -> str:

@@ -23,7 +23,7 @@ from ..bulk.progress import progress_display
 from ..bulk.rows import Fields, parse_row, read_ahead
 from ..bulk.run import BulkRun, Fate, Summary
 from ..input_files import open_source, read_payload, stdin_has_input
-from ..output import Column, Unended
+from ..output import Unended
 from ..payload import ReplayingRounded, parse_json, parse_time
 from ..unknown_names import confirm_at_terminal, warning_if_unknown
 
@@ -142,7 +142,7 @@ async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
         async with session.client() as client, names:
             submitter = ReplayingRounded(client, render.warning)
             try:
-                answer = await submitter.submit(command, wait=wait, timeout_s=session.settings.timeout_s(30.0))
+                answer = await submitter.submit(command, wait=wait)
             except OutcomeUnknown as error:
                 raise await _as_far_as_known(client, command, error) from error
     except asyncio.CancelledError:
@@ -175,17 +175,17 @@ async def _as_far_as_known(client: Client, command: Command, error: OutcomeUnkno
 
 
 _COLUMNS = [
-    Column.of("id"),
-    Column.of("resource"),
-    Column.of("effect"),
-    Column.of("lane"),
-    Column.of("waited for", "wait"),
-    Column.of("state"),
-    Column.of("replayed"),
-    Column.of("index"),
-    Column.of("term"),
-    Column.of("result"),
-    Column.of("error"),
+    "id",
+    "resource",
+    "effect",
+    "lane",
+    "waited for=wait",
+    "state",
+    "replayed",
+    "index",
+    "term",
+    "result",
+    "error",
 ]
 
 
@@ -244,10 +244,13 @@ async def _submit_bulk(
         names = warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
         async with session.client() as client, names:
             run = BulkRun(
-                ReplayingRounded(client, render.warning), wait=wait, window=options["window"],
-                timeout_s=session.settings.timeout_s(30.0), stop_on_error=options["stop_on_error"], journal=journal,
-                on_problem=on_problem,
-            )  # fmt: skip
+                ReplayingRounded(client, render.warning),
+                wait,
+                options["window"],
+                options["stop_on_error"],
+                journal,
+                on_problem,
+            )
             try:
                 async with (
                     progress_display(render, run.summary, stream, fields.operation_id),
@@ -267,7 +270,7 @@ async def _submit_bulk(
 def _show_summary(session: Session, summary: Summary) -> None:
     body = summary.as_dict()
     counts = [key for key, value in body.items() if isinstance(value, int) and key != "reroutes"]
-    columns = [Column.of(key.replace("_", " "), key) for key in counts]
+    columns = [key.replace("_", " ") for key in counts]
     footer = []
     if summary.reroutes:
         longest = f"{summary.longest_reroute_s:.1f} s"

@@ -13,7 +13,6 @@ from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...resources.common.settings import did_you_mean
 from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
-from ..output import Column
 from .command import get_command
 from .member import is_responsive, members_of
 from .status import STATUS_TIMEOUT_S, require_leader, statuses
@@ -104,7 +103,7 @@ async def _wait(session: Session, condition: str, probe: Probe) -> None:
         if error is not None:
             raise error from None
         raise CheckFailed(f"{condition} did not hold in time; {found}", next_step="fencepost status") from None
-    session.render.show("Wait", {"for": condition, "found": found}, [Column.of("for"), Column.of("found")])
+    session.render.show("Wait", {"for": condition, "found": found}, ["for", "found"])
 
 
 async def _leader(client: Client) -> tuple[bool, str]:

@@ -1,8 +1,4 @@
-"""The demo's own application: payments into a ledger, and one client that keeps submitting them.
-
-The client writes down what it is about to submit, and what it was answered, in ``submitted.jsonl``:
-the proof afterwards compares that file with the ledger and with the nodes' logs.
-"""
+"""The demo's client. It records each submission and answer in a journal, which the proof compares with the ledger."""
 
 from __future__ import annotations
 
@@ -11,13 +7,11 @@ import json
 import random
 import time
 from pathlib import Path
-from types import TracebackType
-from typing import IO, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ...jepsen.cluster.local import until
 from ...raft.core.errors import FencepostError
 from ...raft.outbox.codec import Command, canonical_json
-from ...raft.ports import Answer
 from ...transport.client.api import Client
 
 RESOURCE = "ledger"
@@ -60,25 +54,8 @@ class Payment(NamedTuple):
         return Command(self.operation_id, RESOURCE, effect, "", canonical_json(body))
 
 
-class Journal:
-    """What the client did, one JSON line each; read again by the proof."""
-
-    def __init__(self, path: Path) -> None:
-        self._file: IO[str] = path.open("x", encoding="utf-8")
-
-    def write(self, kind: str, **fields: Any) -> None:
-        self._file.write(json.dumps({"kind": kind, **fields}) + "\n")
-        self._file.flush()
-
-    def close(self) -> None:
-        self._file.close()
-
-
 class Payments:
-    """Submits a payment every :data:`PAUSE_S`, whatever becomes of the ones before.
-
-    An async context manager; the client runs from :meth:`begin` to :meth:`finish`.
-    """
+    """Submits a payment every :data:`PAUSE_S` from :meth:`begin` to :meth:`finish`, without waiting for answers."""
 
     def __init__(self, client: Client, folder: Path, seed: int) -> None:
         self.submitted = 0
@@ -86,32 +63,21 @@ class Payments:
         self.longest_gap_s = 0.0
         """The longest time without any answer, while payments were being submitted."""
         self._client = client
-        self._journal = Journal(folder / JOURNAL_FILE)
+        self._journal = (folder / JOURNAL_FILE).open("x", encoding="utf-8", buffering=1)
         self._randomness = random.Random(seed)
-        self._under_way: set[asyncio.Task[Answer | None]] = set()
-        self._submitter: asyncio.Task[None] | None = None
+        self._under_way: set[asyncio.Task[None]] = set()
+        self._timer: asyncio.TimerHandle | None = None
         self._last_answer_at = 0.0
 
-    async def __aenter__(self) -> Payments:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        tasks = [*self._under_way, *([self._submitter] if self._submitter is not None else [])]
-        for task in tasks:
+    async def aclose(self) -> None:
+        for task in self._under_way:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.finish()
         self._journal.close()
 
     def begin(self) -> None:
-        self._last_answer_at = time.monotonic()
-        self._submitter = asyncio.create_task(self._keep_submitting())
-
-    async def _keep_submitting(self) -> None:
-        while True:
-            self.pay()
-            await asyncio.sleep(PAUSE_S)
+        self.pay()
+        self._timer = asyncio.get_running_loop().call_later(PAUSE_S, self.begin)
 
     def pay(self, effect: str = "pay") -> Payment:
         """Submit one payment without waiting for its answer."""
@@ -120,28 +86,27 @@ class Payments:
         payment = Payment(
             f"pay-{self.submitted:04}", choose(_ACCOUNTS), self._randomness.randint(1, 99_999), choose(_MEMOS)
         )
-        self._journal.write("submit", effect=effect, **payment._asdict())
+        self.note("submit", effect=effect, **payment._asdict())
         task = asyncio.create_task(self._submit(payment.command(effect)))
         self._under_way.add(task)
         task.add_done_callback(self._under_way.discard)
         return payment
 
-    async def _submit(self, command: Command) -> Answer | None:
+    async def _submit(self, command: Command) -> None:
         try:
             answer = await self._client.submit(command)
         except FencepostError as error:
-            self._journal.write("error", operation_id=command.operation_id, code=error.code, message=error.message)
-            return None
+            self.note("error", operation_id=command.operation_id, code=error.code, message=error.message)
+            return
         now = time.monotonic()
         self.longest_gap_s = max(self.longest_gap_s, now - self._last_answer_at)
         self._last_answer_at = now
         self.answered += 1
-        self._journal.write("answer", operation_id=command.operation_id, state=answer.state, index=answer.index)
-        return answer
+        self.note("answer", operation_id=command.operation_id, state=answer.state, index=answer.index)
 
     def note(self, kind: str, **fields: Any) -> None:
-        """Put down what the proof is to look for."""
-        self._journal.write(kind, **fields)
+        """Add a line to the journal."""
+        self._journal.write(json.dumps({"kind": kind, **fields}) + "\n")
 
     def measure_anew(self) -> None:
         """Begin a new measurement of the longest gap."""
@@ -159,9 +124,7 @@ class Payments:
 
     async def finish(self) -> None:
         """Submit no more, and wait for every answer. Bounded by the client's timeout."""
-        if self._submitter is not None:
-            self._submitter.cancel()
-            await asyncio.gather(self._submitter, return_exceptions=True)
-            self._submitter = None
+        if self._timer is not None:
+            self._timer.cancel()
         if self._under_way:
-            await asyncio.gather(*self._under_way)
+            await asyncio.wait(self._under_way)

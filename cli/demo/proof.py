@@ -1,9 +1,9 @@
-"""The verdict, computed from what is on disk and from nothing that a node said while it ran."""
+"""The verdict, computed only from the files on disk."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from ...jepsen.cluster.logs import committed_entries
@@ -78,9 +78,7 @@ def _tokens(evidence: Evidence) -> Finding:
 
 
 def _log_and_ledger(evidence: Evidence, machine: OutboxMachine) -> Finding:
-    accepted: dict[str, AcceptedOperation] = {}
-    for row in evidence.ledger.operations:
-        accepted[row.operation_id] = row
+    accepted = {row.operation_id: row for row in evidence.ledger.operations}
     problems = [problem for operation in machine.operations.values() for problem in _compare(operation, accepted)]
     problems += [
         f"the ledger accepted {row.operation_id} under {row.token}, and no such command is committed"
@@ -203,8 +201,3 @@ EXPECTATIONS: dict[str, Callable[[Evidence, OutboxMachine, dict[str, str]], Find
     "recognised": _recognised,
     "tried-again": _tried_again,
 }
-
-
-def failures(findings: Iterable[Finding]) -> list[str]:
-    """The problems of all findings."""
-    return [problem for finding in findings for problem in finding.problems]

@@ -1,9 +1,8 @@
-"""The stories. Each does something to the nodes while payments go on, and says what is to be seen."""
+"""The scenarios. Each injects faults while payments continue, and notes what the proof must find."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
 
 from ...jepsen.cluster.local import Status, until
 from ...raft.core.errors import CheckFailed
@@ -30,8 +29,8 @@ async def stale_leader(stage: Stage) -> None:
     leader = await _opening(stage)
     tell.act("The leader freezes in the middle of a payment")
     tell.say(
-        "A garbage collection, a stuck disk, a suspended machine: a process can stop at any instruction and go on "
-        "later without noticing. Here it is SIGSTOP, while the leader is about to write a payment."
+        "Garbage collection, a stuck disk or a suspended VM can pause a process at any instruction, without it "
+        "noticing. Here SIGSTOP pauses the leader just before it writes a payment."
     )
     payment = await _freeze_in_payment(stage, leader)
     node, token = leader["node_id"], token_text(leader["resources"][RESOURCE]["token"])
@@ -41,7 +40,7 @@ async def stale_leader(stage: Stage) -> None:
     tell.act("Another node takes over")
     tell.say(f"{node} still believes that it leads, and nobody can tell it otherwise. The others go on without it:")
     successor = await stage.elected(besides=[node])
-    done = await stage.succeeded(successor["node_id"], payment)
+    done = await stage.reached("succeeded", successor["node_id"], payment)
     _tell_election(stage, successor)
     tell.fact(
         f"{successor['node_id']} has carried out {payment.operation_id} (attempt {done['attempt']}), under token "
@@ -49,15 +48,14 @@ async def stale_leader(stage: Stage) -> None:
     )
     await stage.payments.answered_more(10)
     tell.fact(
-        f"payments go on; the longest time without an answer was {stage.payments.longest_gap_s:.1f} s, of which the "
-        f"new leader spent {THINK_S} s thinking about that payment"
+        f"payments continue after a gap of {stage.payments.longest_gap_s:.1f} s, which includes that payment's "
+        f"built-in delay of {THINK_S} s"
     )
 
     tell.act("The old leader wakes, and writes")
     tell.say(
-        f"{node} goes on at the very instruction where it stopped: writing {payment.operation_id}. No check of its own "
-        "can stop that, because it was past its checks already. Without a fence, a write this late lands on top of "
-        "whatever has happened since."
+        f"{node} resumes where it stopped, and writes {payment.operation_id}. It has already passed its own "
+        "leadership checks, so only the ledger can stop the write."
     )
     stage.thaw(node)
     refusal = await stage.refusal(payment, within_s=5)
@@ -87,11 +85,11 @@ async def crash_loop(stage: Stage) -> None:
 
     tell.act("kill -9 after the effect, before anybody could hear of it")
     tell.say(
-        "The hard case. The payment is in the ledger, and no log says so. To make it certain the other nodes are "
-        "frozen first, so that the outcome cannot be committed; then the leader dies, and they wake."
+        "The hard case: the payment is in the ledger, but its outcome is not committed. To force this, the followers "
+        "are frozen until the leader has been killed."
     )
     payment = stage.payments.pay("pay_slowly")
-    await stage.dispatched(leader["node_id"], payment)
+    await stage.reached("dispatched", leader["node_id"], payment)
     followers = stage.others(leader["node_id"])
     stage.freeze(*followers)
     await _in_ledger(stage, payment)
@@ -116,13 +114,13 @@ async def partition(stage: Stage) -> None:
     tell.act("The network cuts the leader off in the middle of a payment")
     tell.say("Its links to the other nodes go silent. It keeps running, and it still reaches the ledger.")
     payment = stage.payments.pay("pay_late")
-    await stage.dispatched(node, payment)
+    await stage.reached("dispatched", node, payment)
     stage.isolate(node)
     tell.fact(f"{node} is cut off while it executes {payment.operation_id}")
 
     tell.act("The majority elects another leader")
     successor = await stage.elected(besides=[node])
-    await stage.succeeded(successor["node_id"], payment)
+    await stage.reached("succeeded", successor["node_id"], payment)
     _tell_election(stage, successor)
     if refusal := await stage.refusal(payment, within_s=2):
         stage.payments.note("late-write", operation_id=payment.operation_id, node=node)
@@ -144,10 +142,7 @@ async def rolling(stage: Stage) -> None:
     tell = stage.narrator
     leader = await _opening(stage)
     tell.act("Each node is stopped and started again, the leader last")
-    tell.say(
-        "SIGTERM: a node starts nothing new, finishes what is under way, hands leadership over if it has it, and ends "
-        "with 0. Payments go on meanwhile."
-    )
+    tell.say("On SIGTERM a node finishes its running effects, transfers leadership and exits. Payments continue.")
     for node in [*stage.others(leader["node_id"]), leader["node_id"]]:
         stage.payments.measure_anew()
         codes = await stage.stop(node)
@@ -164,12 +159,17 @@ async def rolling(stage: Stage) -> None:
     await stage.finish()
 
 
-SCENARIOS: dict[str, Callable[[Stage], Awaitable[None]]] = {
-    "stale-leader": stale_leader,
-    "crash-loop": crash_loop,
-    "partition": partition,
-    "rolling": rolling,
+SCENARIOS = {
+    "stale-leader": (
+        stale_leader,
+        "a frozen leader's late write",
+        "a former leader's late write was refused by the ledger",
+    ),
+    "crash-loop": (crash_loop, "leaders that crash during a payment", "three leaders were killed during payments"),
+    "partition": (partition, "a partitioned leader", "the majority continued without the leader that was cut off"),
+    "rolling": (rolling, "a restart of every node under load", "every node was restarted under load"),
 }
+"""The function, title and verdict of each."""
 
 
 # -- parts ------------------------------------------------------------------------------------------
@@ -179,10 +179,7 @@ async def _opening(stage: Stage) -> Status:
     tell = stage.narrator
     number = len(stage.cluster.nodes)
     tell.act(f"{number} nodes and a ledger")
-    tell.say(
-        f"{number} processes agree on a log of payments. One of them leads, and only the leader carries payments out, "
-        "into a SQLite database that stands for whatever you want to protect."
-    )
+    tell.say(f"{number} processes replicate a log of payments. Only the leader executes them, in a SQLite ledger.")
     status = await stage.elected(first_effect=False)
     if gone := [node for node in stage.cluster.nodes if node not in stage.cluster.running()]:
         # The others would go on without it, and what is shown next might need it.
@@ -193,6 +190,7 @@ async def _opening(stage: Stage) -> Status:
         f"{status['node_id']} leads in term {status['term']}; it has shown the ledger its token "
         f"{token_text(status['resources'][RESOURCE]['token'])}, and the ledger takes no lower one from now on"
     )
+    stage.payments.measure_anew()
     stage.payments.begin()
     await stage.payments.answered_more(WARM_UP)
     tell.fact(f"{stage.payments.answered} payments are made and answered, and a client keeps submitting more")
@@ -204,7 +202,7 @@ async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
     node = leader["node_id"]
     for _ in range(CATCH_TRIES):
         payment = stage.payments.pay("pay_slowly")
-        await stage.dispatched(node, payment)
+        await stage.reached("dispatched", node, payment)
         stage.freeze(node)
         if stage.accepted(payment) is None:
             return payment
@@ -234,7 +232,7 @@ async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -
     """After the leader was killed: the next one, what became of the payment, and the node's return."""
     tell = stage.narrator
     successor = await stage.elected(besides=[leader["node_id"]])
-    await stage.succeeded(successor["node_id"], payment)
+    await stage.reached("succeeded", successor["node_id"], payment)
     _tell_election(stage, successor)
     tell.fact(f"{payment.operation_id}: {what}")
     stage.start(leader["node_id"])

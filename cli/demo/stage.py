@@ -1,12 +1,11 @@
-"""Where a scenario plays: the cluster, its ledger, the client, and what a watcher sees of them."""
+"""The cluster, ledger and client that a scenario acts on."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 from ...jepsen.cluster.local import LocalCluster, Status, until
@@ -14,6 +13,7 @@ from ...jepsen.cluster.network import LocalNetwork
 from ...raft.core.errors import FencepostError
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import AcceptedOperation, Refusal
+from ..output import token_text
 from .narrator import Narrator, NodePicture, Picture
 from .payments import DEFINITIONS, LEDGER_FILE, RESOURCE, Payment, Payments
 
@@ -42,15 +42,13 @@ class Stage:
             await stack.enter_async_context(self.cluster)
             self.start()
             client = await stack.enter_async_context(self.cluster.client())
-            self.payments = await stack.enter_async_context(Payments(client, self.folder, self.seed))
+            self.payments = await stack.enter_async_context(aclosing(Payments(client, self.folder, self.seed)))
             watcher = asyncio.create_task(self._watch())
             stack.push_async_callback(_cancelled, watcher)
             self._exit = stack.pop_all()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._exit.aclose()
 
     # -- what is done to nodes ------------------------------------------------------------------------
@@ -96,32 +94,18 @@ class Stage:
     def others(self, node: str) -> list[str]:
         return [other for other in self.cluster.nodes if other != node]
 
-    async def command(self, node: str, payment: Payment) -> dict[str, Any]:
-        """What a node knows of a payment; empty if nothing."""
-        try:
-            found: dict[str, Any] = await self.cluster.call(
-                node, "command.get", {"id": payment.operation_id, "consistency": "stale"}
-            )
-        except FencepostError:
-            return {}
-        return found
-
-    async def dispatched(self, node: str, payment: Payment) -> None:
-        """Wait until a payment is being carried out by ``node``."""
-
-        async def look() -> bool:
-            return (await self.command(node, payment)).get("state") == "dispatched"
-
-        await until(look, within_s=15, what=f"{payment.operation_id} dispatched by {node}")
-
-    async def succeeded(self, node: str, payment: Payment) -> dict[str, Any]:
-        """Wait until ``node`` knows a payment as done."""
+    async def reached(self, state: str, node: str, payment: Payment) -> dict[str, Any]:
+        """Wait until ``node`` has the payment in ``state``."""
 
         async def look() -> dict[str, Any] | None:
-            found = await self.command(node, payment)
-            return found if found.get("state") == "succeeded" else None
+            with suppress(FencepostError):
+                found = await self.cluster.call(
+                    node, "command.get", {"id": payment.operation_id, "consistency": "stale"}
+                )
+                return found if found["state"] == state else None
+            return None
 
-        return await until(look, within_s=30, what=f"{payment.operation_id} done")
+        return await until(look, within_s=30, what=f"{payment.operation_id} {state} on {node}")
 
     def accepted(self, payment: Payment) -> AcceptedOperation | None:
         """The ledger's own record of a payment."""
@@ -171,7 +155,7 @@ class Stage:
                 resource = status["resources"][RESOURCE]
                 token = resource["token"]
                 if token is not None:
-                    fence = f"ledger {resource['activation']}, token {token['incarnation']}.{token['term']}"
+                    fence = f"ledger {resource['activation']}, token {token_text(token)}"
             if condition == "frozen":
                 role = f"believes: {role}" if role else ""
             rows.append(NodePicture(node, condition, role, fence))

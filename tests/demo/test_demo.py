@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from fencepost.cli.demo.command import run
 from fencepost.cli.demo.evidence import Evidence, replay
-from fencepost.cli.demo.narrator import PlainNarrator
-from fencepost.cli.demo.proof import Finding, failures, prove
+from fencepost.cli.demo.narrator import Narrator
+from fencepost.cli.demo.proof import Finding, prove
+from fencepost.cli.demo.run import run
 from fencepost.cli.output import Renderer
 from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.cluster.logs import committed_entries, committed_index
@@ -68,8 +68,9 @@ async def _play(folder: Path, scenario: str, prelude: str) -> Run:
     if not prelude:
         return await _command(folder, "demo", "--plain", "--scenario", scenario, "--keep", str(folder))
     lines: list[str] = []
-    code = await run(Renderer(), PlainNarrator(lines.append), scenario, 3, 7, folder, node_command(prelude))
-    return Run(code, "\n".join(lines), folder)
+    code = await run(Renderer(), Narrator(lines.append), scenario, 3, 7, None, node_command(prelude))
+    text = "\n".join(lines)
+    return Run(code, text, Path(text.split("   in ")[1].split(", removed")[0]))
 
 
 async def _command(folder: Path, *arguments: str) -> Run:
@@ -96,7 +97,9 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
             *(_play(tmp_path_factory.mktemp("demo") / "kept", *story) for story in stories.values())
         )
 
-    return dict(zip(stories, asyncio.run(play_all()), strict=True))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("tempfile.tempdir", str(tmp_path_factory.mktemp("unkept")))
+        return dict(zip(stories, asyncio.run(play_all()), strict=True))
 
 
 def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(runs: dict[str, Run]) -> None:
@@ -133,6 +136,7 @@ def test_without_the_fence_the_verdict_fails_and_names_the_fence(runs: dict[str,
     broken = runs["no fence"]
     assert broken.code == 8, broken.text
     assert "verdict: FAILED" in broken.flat
+    assert (broken.folder / "ledger.db").exists(), "the files of a failed run stay, also without --keep"
     assert "the fence went from 1.2 to 1.1" in broken.flat
     assert "not shown" in broken.flat
 
@@ -180,7 +184,7 @@ def evidence(runs: dict[str, Run]) -> Evidence:
 
 
 def _wrong(evidence: Evidence) -> str:
-    return "\n".join(failures(prove(evidence)))
+    return "\n".join(problem for finding in prove(evidence) for problem in finding.problems)
 
 
 def test_sound_evidence_proves_everything(evidence: Evidence) -> None:

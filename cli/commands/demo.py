@@ -1,0 +1,40 @@
+"""``fencepost demo``."""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+
+import click
+
+from ..app import FencepostCommand, current_session, run_async
+
+
+@click.command(
+    cls=FencepostCommand,
+    examples=("fencepost demo", "fencepost demo --scenario crash-loop --keep demo --seed 7"),
+    short_help="Watch a frozen leader's late write refused.",
+    help="Start real nodes and a SQLite ledger on this machine, submit payments, inject a fault, and verify from the "
+    "files on disk that each payment took effect exactly once. Takes about 15 s. Exit code 8 if a check fails.",
+)
+@click.option("--nodes", type=click.Choice(["3", "5"]), default="3", show_default=True, help="How many nodes.")
+@click.option(
+    "--scenario",
+    type=click.Choice(["stale-leader", "crash-loop", "partition", "rolling"]),
+    default="stale-leader",
+    show_default=True,
+    help="stale-leader: it freezes and wakes; crash-loop: kill -9; rolling: SIGTERM, one after the other; "
+    "partition: the leader is cut off from its peers.",
+)
+@click.option("--keep", type=click.Path(path_type=Path), metavar="DIR", help="Leave ledger, logs and settings in DIR.")
+@click.option("--seed", type=click.IntRange(min=0), metavar="N", help="Same payments as in the run that printed it.")
+@click.option("--plain", is_flag=True, help="Plain lines on a terminal too.")
+@click.pass_context
+def demo(ctx: click.Context, nodes: str, scenario: str, keep: Path | None, seed: int | None, plain: bool) -> None:
+    # Imported here so that --help does not load the test harness.
+    from ..demo.narrator import narrator_for
+    from ..demo.run import run
+
+    render = current_session().render
+    chosen = seed if seed is not None else secrets.randbelow(10_000)
+    ctx.exit(run_async(lambda: run(render, narrator_for(render, plain), scenario, int(nodes), chosen, keep)))

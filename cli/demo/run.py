@@ -1,0 +1,100 @@
+"""Runs one scenario and reports the verdict."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from ...raft.core.errors import CheckFailed, ConfigurationError
+from ..output import Renderer
+from .evidence import Evidence
+from .narrator import Narrator
+from .payments import LEDGER_FILE
+from .proof import PROBLEMS_SHOWN, Finding, prove
+from .scenarios import SCENARIOS
+from .stage import Stage
+
+
+async def run(
+    render: Renderer,
+    narrator: Narrator,
+    scenario: str,
+    nodes: int,
+    seed: int,
+    keep: Path | None,
+    command: Sequence[str] | None = None,
+) -> int:
+    """Returns the exit code. ``command`` replaces the command that starts a node."""
+    play, title, verdict = SCENARIOS[scenario]
+    with ExitStack() as stack:
+        folder = _folder(keep, stack)
+        narrator.commands(
+            f"fencepost demo: {title}",
+            [(f"{nodes} nodes, seed {seed}", f"in {folder}{'' if keep else ', removed at the end'}")],
+        )
+        async with Stage(folder, nodes, seed, narrator, command) as stage:
+            with narrator.picture(stage.picture):
+                await play(stage)
+        findings = _judge(narrator, folder, stage.cluster.nodes)
+        if failed := sum(not finding.holds for finding in findings):
+            stack.pop_all()  # Keep the files for diagnosis.
+            narrator.verdict(f"FAILED, {failed} of {len(findings)} checks do not hold", good=False)
+        else:
+            narrator.verdict(f"{verdict}, and each payment took effect exactly once (guarantee: fenced)", good=True)
+    kept = bool(keep or failed)
+    narrator.commands("Try next", _next_commands(scenario, folder, kept))
+    if render.machine:
+        rows = [{"claim": each.claim, "holds": each.holds, "problems": each.problems} for each in findings]
+        body = {"scenario": scenario, "seed": seed, "holds": not failed, "findings": rows}
+        render.show("Demo", {**body, "folder": str(folder) if kept else None}, ())
+    return CheckFailed.exit_code if failed else 0
+
+
+def _folder(keep: Path | None, stack: ExitStack) -> Path:
+    if keep is None:
+        # Not TemporaryDirectory, whose finalizer would also delete the files of a failed run.
+        folder = Path(tempfile.mkdtemp(prefix="fencepost-demo-"))
+        stack.callback(shutil.rmtree, folder)
+        return folder
+    try:
+        keep.mkdir(parents=True, exist_ok=True)
+        if any(keep.iterdir()):
+            raise ConfigurationError(
+                f"--keep: {keep} is not empty; nothing was started", next_step="name a folder that is not there yet"
+            )
+    except OSError as error:
+        raise ConfigurationError(f"--keep: cannot use {keep}: {error.strerror or error}") from error
+    return keep
+
+
+def _judge(narrator: Narrator, folder: Path, nodes: tuple[str, ...]) -> list[Finding]:
+    narrator.act("The proof")
+    narrator.say("All nodes have stopped. These checks read only the ledger, the Raft logs and the client's journal.")
+    findings = prove(Evidence.read(folder, nodes))
+    for finding in findings:
+        problems = finding.problems[:PROBLEMS_SHOWN]
+        if len(finding.problems) > PROBLEMS_SHOWN:
+            problems = [*problems, f"and {len(finding.problems) - PROBLEMS_SHOWN} more"]
+        narrator.finding(finding.claim, problems)
+    return findings
+
+
+def _next_commands(scenario: str, folder: Path, kept: bool) -> list[tuple[str, str]]:
+    rows = []
+    if kept:
+        place = shlex.quote(str(folder))
+        rows.append((f"sqlite3 {place}/{LEDGER_FILE} 'SELECT * FROM fencepost_refusals'", "what the ledger refused"))
+        rows.append((f"fencepost node start --config {place}/n1.toml", "run a node of this cluster again"))
+    else:
+        rows.append(("fencepost demo --keep demo", "the same, with the ledger and the logs left to look at"))
+    if scenario == "stale-leader":
+        rows.append(("fencepost demo --scenario crash-loop", "kill -9 before, after and around a payment"))
+    else:
+        rows.append(("fencepost demo", "a leader that freezes, and wakes when it leads no more"))
+    rows.append(("fencepost explain STALE_LEADER", "what the ledger said to the old leader, and why"))
+    rows.append(("fencepost cluster init --help", "a cluster of your own"))
+    return rows
