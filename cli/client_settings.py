@@ -58,7 +58,7 @@ class ClientSettings:
     time: str = setting("time", choice("relative", "iso"), "how times are shown", default="relative")
     color: str = setting("color", choice("auto", "always", "never"), "colours", default="auto")
     quiet: bool = setting("quiet", BOOL, "no notices", default=False)
-    verbose: bool = setting("verbose", BOOL, "more about errors", default=False)
+    verbose: bool = setting("verbose", BOOL, "show tracebacks of internal errors", default=False)
     sources: Mapping[str, str]
     """Where each setting that is not a default came from, for messages."""
 
@@ -104,7 +104,7 @@ def resolve(
             except ValueError as error:
                 problems.append(f"{where}: {key}: {error}")
     if problems:
-        raise ConfigurationError("settings are wrong; nothing was sent", tried=problems)
+        raise ConfigurationError("invalid settings; nothing was sent", tried=problems)
     return ClientSettings(**values, sources=sources)
 
 

@@ -44,7 +44,7 @@ def _content(entry: Entry) -> dict[str, Any]:
         return {"type": "embedded", "data": json_or_text(entry.data)}
     if entry.kind == EntryKind.NO_OP:
         return {"type": "no-op"}
-    return {"type": "unknown", "unknown": f"entries of kind {entry.kind} are of a newer version"}
+    return {"type": "unknown", "unknown": f"entries of kind {entry.kind} need a newer version"}
 
 
 def _outbox(data: bytes) -> dict[str, Any]:

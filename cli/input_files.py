@@ -68,7 +68,7 @@ def as_text(stream: Any, *, errors: str = "strict") -> Iterator[IO[str]]:
     except UnicodeDecodeError as error:
         raise CommandInvalid(f"the input is not {error.encoding.upper()} text; save it as UTF-8") from error
     except (OSError, EOFError, zlib.error) as error:
-        raise CommandInvalid(f"the input cannot be read to its end: {error}") from error
+        raise CommandInvalid(f"the input cannot be read completely: {error}") from error
 
 
 def read_payload(source: str) -> str:

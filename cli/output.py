@@ -288,7 +288,7 @@ def _span(ns: int) -> str:
 
 def retention_text(window_ns: int, ended_max: int) -> str:
     window = [format_duration(window_ns)] if window_ns else []
-    return " or ".join([*window, *([f"{ended_max:,} that have ended"] if ended_max else [])]) or "for ever"
+    return " or ".join([*window, *([f"{ended_max:,} finished commands"] if ended_max else [])]) or "unlimited"
 
 
 def token_text(token: Mapping[str, str] | None) -> str:

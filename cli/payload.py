@@ -65,7 +65,7 @@ def parse_time(text: str, now_ns: int) -> int:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise ValueError(f"{text!r} is no time; write +10m, or 2027-01-31T08:00Z") from None
+        raise ValueError(f"{text!r} is not a time; write +10m, or 2027-01-31T08:00Z") from None
     if moment.tzinfo is None:
         raise ValueError(f"{text!r} has no zone; write {text}Z for UTC, or {text}+01:00")
     return int(moment.timestamp()) * 1_000_000_000 + moment.microsecond * 1000

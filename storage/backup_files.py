@@ -115,8 +115,8 @@ def read_backup(disk: Disk, path: Path) -> BackupFile:
     data = _read(disk, path, 0, SECTOR_BYTES)
     if not data.startswith(MAGIC):
         raise SnapshotForeign(
-            f"{path} is no saved snapshot: it does not begin like one",
-            next_step="name a file that `fencepost snapshot save` has written",
+            f"{path} is not a saved snapshot: wrong magic number",
+            next_step="use a file written by `fencepost snapshot save`",
         )
     # Before length and checksum: a newer version may have another layout behind these two fields.
     version = int.from_bytes(data[8:10], "big")
@@ -265,7 +265,7 @@ class BackupDraft:
             self._ours = False
         if not self._ours:
             raise SnapshotExists(
-                f"{self._path} is being saved by another process as well; what this one saved is gone",
+                f"{self._path} is also being saved by another process; this copy was discarded",
                 next_step="wait for the other one, or name another file",
             )
 

@@ -92,7 +92,7 @@ def write_fully(file: File, offset: int, buffers: Sequence[Buffer]) -> int:
     while written < total:
         step = file.write_at(offset + written, _behind(buffers, written))
         if step <= 0:
-            raise OSError(EIO, "a write took no bytes")
+            raise OSError(EIO, "a write made no progress")
         written += step
     return written
 

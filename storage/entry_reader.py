@@ -184,7 +184,7 @@ def _rows(path: Path, record: Record, skip: int, index: int) -> Iterator[tuple[i
         for _, _, _, rows, *_ in writes[skip:]:
             yield from rows
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise corrupt(path, record.offset, index, f"a record of unknown shape ({error})") from error
+        raise corrupt(path, record.offset, index, f"a malformed record ({error})") from error
 
 
 class _Pages:
@@ -211,7 +211,7 @@ class _Pages:
         except UnknownRecord as error:
             raise corrupt(self.path(segment), offset, index, str(error)) from error
         if record is None:
-            raise corrupt(self.path(segment), offset, index, "there is no intact record any more")
+            raise corrupt(self.path(segment), offset, index, "the record is no longer intact")
         return record
 
     def _fetch(self, segment: int, offset: int, length: int) -> None:

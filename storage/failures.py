@@ -40,8 +40,8 @@ def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
 
 
 LOST_NODE = (
-    "edit and delete nothing; put the intact directory back if there is one. Otherwise this node is lost: "
-    "the others go on while a majority of them is up; fencepost explain STORAGE_CORRUPT"
+    "do not edit or delete files; restore the intact directory if you have it. Otherwise replace this node: "
+    "the cluster continues while a majority is up; fencepost explain STORAGE_CORRUPT"
 )
 """Not to be mended by hand: a wiped member must not vote under its old name (S21)."""
 

@@ -57,7 +57,7 @@ class Prospect(NamedTuple):
     configuration: Configuration
     """The one in force until now."""
     resumed: bool
-    """An earlier run was cut short; this one completes it."""
+    """An earlier run was interrupted; this one completes it."""
 
 
 class Recovering(NamedTuple):
@@ -82,7 +82,7 @@ class Recovering(NamedTuple):
             decode_configuration(entry.data)
             return cls(int(body["incarnation"]), entry)
         except (KeyError, TypeError, ValueError) as error:
-            raise corrupt_file(path, f"a field is missing or of the wrong kind ({error})") from error
+            raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
 
 
 def recovered_configuration(node_id: str, learners: Mapping[str, str], retired: tuple[str, ...]) -> Configuration:

@@ -60,7 +60,7 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
     """
     if data is None:
         raise DirectoryMismatch(
-            f"{path.parent} is no data directory of fencepost: it has no file named {path.name}",
+            f"{path.parent} is not a fencepost data directory: it has no file named {path.name}",
             next_step="check the path",
         )
     body = decode_state(path, IDENTITY, data)
@@ -76,12 +76,12 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             voters=tuple(map(_text, body["voters"])),
         )
     except (KeyError, TypeError, ValueError) as error:
-        raise corrupt_file(path, f"a field is missing or of the wrong kind ({error})") from error
+        raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
 
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"{value!r} is no text")
+        raise TypeError(f"{value!r} is not a string")
     return value
 
 
@@ -105,13 +105,13 @@ def refuse_unfinished(disk: Disk, root: Path) -> None:
     names = names_in(disk, root)
     if RECOVERING in names:
         raise DirectoryUnfinished(
-            f"a forced recovery of {root} was cut short",
-            next_step=f"run it again, it goes on:  fencepost cluster recover --unsafe --data-dir {root}",
+            f"a forced recovery of {root} was interrupted",
+            next_step=f"run it again to resume:  fencepost cluster recover --unsafe --data-dir {root}",
         )
     if RESTORING in names and IDENTITY not in names:
         raise DirectoryUnfinished(
-            f"a restore into {root} was cut short",
-            next_step=f"run it again, it starts over:  fencepost snapshot restore FILE {root} --node ID",
+            f"a restore into {root} was interrupted",
+            next_step=f"run it again to start over:  fencepost snapshot restore FILE {root} --node ID",
         )
 
 

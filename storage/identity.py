@@ -166,7 +166,7 @@ class DataDirectory:
             return
         if known is not None:
             raise DirectoryMismatch(
-                f"node {node_id} has been known as instance {known} and now comes as {instance_id}: "
+                f"node {node_id} was instance {known} and is now {instance_id}: "
                 "its data directory was wiped or replaced",
                 next_step=f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED",
             )
@@ -219,7 +219,7 @@ def _refuse_foreign(disk: Disk, root: Path) -> None:
     )
     if foreign and IDENTITY not in names:
         raise DirectoryOccupied(
-            f"{root} is not empty and no data directory of fencepost: it holds {', '.join(foreign[:5])}",
+            f"{root} is not empty and not a fencepost data directory: it holds {', '.join(foreign[:5])}",
             next_step="name an empty or missing directory as data_dir",
         )
 
@@ -229,12 +229,12 @@ def _refuse_other(root: Path, identity: Identity, cluster_id: str, node_id: str)
     if identity.node_id != node_id:
         raise DirectoryOfOtherNode(
             f"{root} belongs to node {identity.node_id} and was opened as node {node_id}",
-            next_step="start the node with the data directory that is its own",
+            next_step="start the node with its own data directory",
         )
     if identity.cluster_id != cluster_id:
         raise DirectoryOfOtherCluster(
             f"{root} belongs to cluster {identity.cluster_id} and was opened for cluster {cluster_id}",
-            next_step="start the node with the configuration that its cluster was made with",
+            next_step="start the node with its cluster's configuration",
         )
 
 
@@ -295,13 +295,13 @@ def _read_instances(disk: Disk, root: Path) -> dict[str, str]:
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"{value!r} is no text")
+        raise TypeError(f"{value!r} is not a string")
     return value
 
 
 def _count(value: Any) -> int:
     if type(value) is not int or value < 0:
-        raise TypeError(f"{value!r} is no count")
+        raise TypeError(f"{value!r} is not a count")
     return value
 
 

@@ -115,7 +115,7 @@ class Replay:
         """Go on in the next segment. Raises StorageCorrupt if it was begun behind another log."""
         here = self.standing.state
         if header.state not in (None, here):
-            what = f"it was begun when the log stood at {header.state}, and the segment before it leaves it at {here}"
+            what = f"it starts at log state {header.state}, but the previous segment ends at {here}"
             raise corrupt(path, 0, self.next_index, what)
         self.standing.begin_segment(header.number, can_start=header.state is not None)
 
@@ -133,7 +133,7 @@ class Replay:
         except _Invalid as error:
             raise corrupt(path, record.offset, self.next_index, str(error)) from error
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise corrupt(path, record.offset, index, f"a record of unknown shape ({error})") from error
+            raise corrupt(path, record.offset, index, f"a malformed record ({error})") from error
 
     def _seal(self, body: Any) -> None:
         term, voted_for, last_index, commit_index = _tuple(body)
@@ -169,14 +169,16 @@ class Replay:
             raise _Invalid(f"index {commit_index} was known to be committed and the log ends at {standing.last_index}")
         standing.commit_index = max(standing.commit_index, commit_index)
         if _number(compact_to) > standing.commit_index:
-            raise _Invalid(f"entries up to {compact_to} were given up, and committed up to {standing.commit_index}")
+            raise _Invalid(
+                f"entries up to {compact_to} were compacted, but the commit index is {standing.commit_index}"
+            )
         if compact_to:
             standing.compact(compact_to)
 
     def _hard_state(self, hard_state: Any) -> None:
         term, voted_for = _tuple(hard_state)
         if not isinstance(voted_for, str):
-            raise _Invalid("a vote that is not text")
+            raise _Invalid("a vote that is not a string")
         was = self.standing.hard_state
         if _number(term) < was.term:
             raise _Invalid(f"the term goes back from {was.term} to {term}")
@@ -191,14 +193,14 @@ class Replay:
         if truncate_from > self.next_index:
             raise _Invalid(f"it deletes from index {truncate_from} and the log ends at {standing.last_index}")
         if truncate_from <= standing.previous_index:
-            raise _Invalid(f"it deletes from index {truncate_from} and the log begins behind {standing.previous_index}")
+            raise _Invalid(f"it deletes from index {truncate_from} and the log starts after {standing.previous_index}")
         self.log.truncate_from(truncate_from)
         standing.truncate(truncate_from)
 
     def _reset(self, reset: Any) -> None:
         last_index, last_term, *_ = _tuple(reset)
         if _number(last_index) < self.standing.commit_index:
-            raise _Invalid(f"it goes on behind index {last_index}, and committed up to {self.standing.commit_index}")
+            raise _Invalid(f"it resets to index {last_index}, but the commit index is {self.standing.commit_index}")
         self.log.reset(last_index, _number(last_term), 0)
         self._configurations, self._sizes = [], []
         self.standing.reset(last_index, last_term)
@@ -220,9 +222,9 @@ class Replay:
                 and type(entry.time_ns) is int
                 and type(entry.data) is bytes
             ):
-                raise _Invalid("an entry of unknown shape")
+                raise _Invalid("a malformed entry")
             if entry.index != index:
-                raise _Invalid(f"entry {entry.index} stands where {index} belongs")
+                raise _Invalid(f"found entry {entry.index}, expected {index}")
             if entry.term < term:
                 raise _Invalid(f"the term of entry {index} is {entry.term}, below {term} before it")
             term = entry.term
@@ -257,13 +259,13 @@ class Replay:
 
 def _tuple(value: Any) -> tuple[Any, ...]:
     if not isinstance(value, tuple):
-        raise TypeError(f"{type(value).__name__} where a list belongs")
+        raise TypeError(f"{type(value).__name__} instead of a list")
     return value
 
 
 def _number(value: Any) -> int:
     if type(value) is not int or value < 0:
-        raise TypeError(f"{value!r} where a count belongs")
+        raise TypeError(f"{value!r} instead of a count")
     return value
 
 
@@ -297,12 +299,10 @@ def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL)
     assert replay is not None
     standing = replay.standing
     if last > manifest.last and previous_end > HEADER_BYTES and read_manifest(disk, directory, instance).last < last:
-        raise corrupt(path, HEADER_BYTES, replay.next_index, "the manifest does not know this segment")
+        raise corrupt(path, HEADER_BYTES, replay.next_index, "the segment is not in the manifest")
     if standing.commit_index < standing.previous_index:
         # Only what is committed is given up, and it is given up only when that is durable.
-        what = (
-            f"it begins behind index {standing.previous_index}, with {standing.commit_index} the last known committed"
-        )
+        what = f"it starts after index {standing.previous_index}, with {standing.commit_index} the last known committed"
         raise corrupt(path, previous_end, replay.next_index, what)
     recovered = replay.recovered(torn)
     raised = recovered.hard_state != standing.hard_state
@@ -314,7 +314,7 @@ def _begin(path: Path, header: SegmentHeader, window: Window) -> Replay:
     """Begin to read with this segment, which is the first that the manifest counts."""
     if header.number == 1:
         if header.previous_end != 0 or header.state not in (None, EMPTY):
-            raise corrupt(path, 0, 1, "it is the first segment and its header tells of one before it")
+            raise corrupt(path, 0, 1, "it is the first segment but its header refers to an earlier one")
         return Replay(window=window)
     if header.state is None:
         raise corrupt(path, 0, 0, "the segments before it were deleted and its header does not say what they held")
@@ -343,7 +343,7 @@ def _read(disk: Disk, path: Path, index: int) -> bytes:
 
 def _check_place(path: Path, header: SegmentHeader, number: int, instance: bytes, index: int) -> None:
     if header.number != number:
-        raise corrupt(path, 0, index, f"it is segment {header.number} under the name of {number}")
+        raise corrupt(path, 0, index, f"it is segment {header.number} but is named {number}")
     if header.instance != instance:
         raise corrupt(path, 0, index, "it belongs to another data directory")
 
@@ -381,4 +381,4 @@ def _judge_damage(path: Path, data: bytes, seed: int, offset: int, index: int, *
     # may be what is damaged.
     following = header_after(data, seed, offset + 1)
     if following is not None:
-        raise corrupt(path, offset, index, f"there is no intact record, and one that was written later at {following}")
+        raise corrupt(path, offset, index, f"there is no intact record, but a later one exists at {following}")

@@ -95,7 +95,7 @@ class Reserve:
             "reserve_given_up",
             file=os.fspath(self._path),
             bytes=self._size,
-            next_step="free space at once: with the next bytes the node ends (STORAGE_FULL)",
+            next_step="free space now, or the node will stop (STORAGE_FULL)",
         )
         return True
 

@@ -76,8 +76,8 @@ def restored_configuration(before: Configuration, members: Mapping[str, str] | N
     again = sorted(set(members) & set(before.retired))
     if again:
         raise ConfigurationError(
-            f"{', '.join(again)} {'was' if len(again) == 1 else 'were'} removed from the cluster for good; "
-            "ids are not used again",
+            f"{', '.join(again)} {'was' if len(again) == 1 else 'were'} removed from the cluster permanently; "
+            "ids cannot be reused",
             next_step="give the node another id",
         )
     addresses = tuple(sorted((node, address) for node, address in members.items() if address))
@@ -110,8 +110,8 @@ def restore_directory(
     disk = RealDisk() if disk is None else disk
     if node_id not in configuration.members:
         raise ConfigurationError(
-            f"{node_id} is none of the nodes of the restored cluster, {', '.join(configuration.members)}",
-            next_step="name one of them, or all of them anew: --nodes n1=HOST:PORT,…",
+            f"{node_id} is not a member of the restored cluster, {', '.join(configuration.members)}",
+            next_step="choose one of them, or list new members: --nodes n1=HOST:PORT,…",
         )
     if incarnation <= file.label.incarnation:
         raise ConfigurationError(f"incarnation {incarnation} is not above that of the file, {file.label.incarnation}")
@@ -145,7 +145,7 @@ def _refuse_occupied(disk: Disk, root: Path) -> None:
     found = "a data directory" if IDENTITY in names or FORMATTING in names else ", ".join(sorted(names)[:5])
     raise DirectoryOccupied(
         f"{root} holds {found}; nothing was changed",
-        next_step="name an empty or missing directory; what is there is not overwritten",
+        next_step="name an empty or missing directory; existing data is never overwritten",
     )
 
 
@@ -175,7 +175,7 @@ def _write_snapshot(
         draft.append(part)
     written = draft.publish()
     if written.label != snapshot:
-        raise damaged(file.path, "its contents are not what its header says")
+        raise damaged(file.path, "its contents do not match its header")
     # Read the copy back: the disk may have corrupted it.
     verify(disk, written)
     read_state(verified(disk, written))

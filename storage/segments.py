@@ -111,7 +111,7 @@ def decode_segment_header(path: Path, data: bytes, index: int) -> SegmentHeader:
     ``index`` is the next log index, for the error. Raises StorageCorrupt, StorageFormatUnknown.
     """
     if not data.startswith(MAGIC):
-        raise corrupt(path, 0, index, "it does not begin like a segment of a log")
+        raise corrupt(path, 0, index, "it is not a log segment")
     # Before length and checksum: a newer version may have another layout behind these two fields.
     version = int.from_bytes(data[8:10], "big")
     if version > VERSION:

@@ -112,7 +112,7 @@ def read_header(disk: Disk, path: Path, owner: Owner) -> SnapshotFile:
     """
     data = read_part(disk, path, 0, SECTOR_BYTES)
     if not data.startswith(MAGIC):
-        raise corrupt_file(path, "it does not begin like a snapshot")
+        raise corrupt_file(path, "it is not a snapshot")
     # Before length and checksum: a newer version may have another layout behind these two fields.
     version = int.from_bytes(data[8:10], "big")
     if version > VERSION:
@@ -144,7 +144,7 @@ def _decode_header(path: Path, data: bytes, length: int, owner: Owner) -> Snapsh
         raise format_unknown(path, error.message) from error
     label = Snapshot(index, term, time_ns, configuration, configured_at, size, checksum)
     if snapshot_place(path.name) != (index, term):
-        raise corrupt_file(path, f"it is of index {index}, term {term} under the name of another")
+        raise corrupt_file(path, f"it is of index {index}, term {term} but has another file name")
     return SnapshotFile(path, label, length)
 
 

@@ -52,7 +52,7 @@ class FileSnapshotStore:
         self, disk: Disk, folder: Path, owner: Owner, newest: SnapshotFile | None, *, kept: int = KEPT
     ) -> None:
         if kept < KEPT:
-            raise ValueError(f"{kept} snapshots kept, and whoever sends one rests on {KEPT}")
+            raise ValueError(f"{kept} snapshots kept, but sending one requires {KEPT}")
         self._kept = kept
         self._disk = disk
         self._folder = folder
@@ -235,16 +235,16 @@ def verify(disk: Disk, file: SnapshotFile) -> None:
 def check_log_follows(folder: Path, newest: Snapshot | None, recovered: Recovered) -> None:
     """Raise StorageCorrupt if entries are missing between the newest snapshot and the log.
 
-    ``folder`` is that of the snapshots. A log begins behind another index than 0 only because there was
+    ``folder`` is that of the snapshots. A log starts after another index than 0 only because there was
     a durable snapshot up to there.
     """
     begins = recovered.previous_index
     reached = 0 if newest is None else newest.last_index
     if begins > reached:
-        raise corrupt_file(folder, f"the log begins behind index {begins}, and the newest snapshot ends at {reached}")
+        raise corrupt_file(folder, f"the log starts after index {begins}, and the newest snapshot ends at {reached}")
     if newest is not None and begins == reached and recovered.previous_term != newest.last_term:
         terms = f"term {recovered.previous_term} for the log and {newest.last_term} for the snapshot"
-        raise corrupt_file(folder, f"the log begins behind index {begins}, which has {terms}")
+        raise corrupt_file(folder, f"the log starts after index {begins}, which has {terms}")
 
 
 def verified(disk: Disk, file: SnapshotFile) -> Iterator[bytes]:
@@ -276,8 +276,8 @@ def _read_contents(disk: Disk, file: SnapshotFile, offset: int, length: int) -> 
 
 def _not_kept(snapshot: Snapshot) -> NotFound:
     return NotFound(
-        f"the snapshot of index {snapshot.last_index}, term {snapshot.last_term} is not kept any more",
-        next_step="begin with the newest one",
+        f"the snapshot of index {snapshot.last_index}, term {snapshot.last_term} has been deleted",
+        next_step="start over with the newest one",
     )
 
 

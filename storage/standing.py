@@ -4,7 +4,7 @@ One class for the writer, which counts what it makes durable, and for recovery, 
 reads, so that both come to the same answer.
 
 **Which segments may go.** A segment's header says where the log stood when the segment was begun, so
-the log can be read from any segment on, as a log that begins behind that index, if
+the log can be read from any segment on, as a log that starts after that index, if
 
 * every entry before it is one that is no longer needed, and
 * no later record deletes entries before it: such a record would be read over a log that lacks them.

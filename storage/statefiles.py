@@ -40,7 +40,7 @@ def decode_state(path: Path, kind: str, data: bytes, newest: int = VERSION) -> d
         raise corrupt_file(path, f"{len(data)} bytes are too few")
     magic, version, length = _HEADER.unpack_from(data)
     if magic != MAGIC:
-        raise corrupt_file(path, "it does not begin like a file of fencepost")
+        raise corrupt_file(path, "it is not a fencepost file")
     # Before the checksum: a newer version may have another layout behind these two fields.
     if version > newest:
         raise format_unknown(path, f"it has format {version} and this program reads up to {newest}")

@@ -1,6 +1,6 @@
-"""Whom this node has met, and whom it will meet: judged in every handshake, remembered durably.
+"""The known instances and processes of peers, checked in every handshake.
 
-The first instance under which a node id is met is the only one under which it is met again (S21),
+The first instance under which a node id is met is the only one under which it is met again,
 whether the id is in this node's list of peers, was, or will be.
 
 An instance is a data directory, and one process at a time runs on it: each opening has a higher number
@@ -59,13 +59,13 @@ class Acquaintances:
         """The ids of former members."""
 
     def welcomed(self, peer: str, welcome: Welcome) -> None:
-        """Judge the peer that was dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
+        """Check the peer that was dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
         check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
         self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
         self._remember(peer, welcome.instance_id)
 
     def greeted(self, hello: Hello) -> None:
-        """Judge a peer that dialled. Raises as ``welcomed`` does."""
+        """Check a peer that dialled. Raises as ``welcomed`` does."""
         check_peer_hello(
             self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
         )
@@ -111,11 +111,11 @@ class Acquaintances:
             what = (
                 "two processes run on copies of one data directory"
                 if boot == known[0]
-                else "it runs on an older copy of its data directory, unless this greeting was only late"
+                else "it runs on an older copy of its data directory, unless this handshake was delayed"
             )
             error = DirectoryCopied(
-                f"node {peer} came with opening {boot} of instance {instance_id} (process {process}), and opening "
-                f"{known[0]} of it (process {known[1]}) was met before: {what}",
+                f"node {peer} connected with boot {boot} of instance {instance_id} (process {process}), but boot "
+                f"{known[0]} of it (process {known[1]}) was seen before: {what}",
                 next_step=f"stop every process of {peer}, and keep the directory that was written to last; "
                 "fencepost explain DIRECTORY_COPIED",
             )
@@ -129,7 +129,7 @@ class Acquaintances:
                 self._remember_instance(peer, instance_id)
             except StorageError as error:
                 if type(error) is StorageError and self._on_failure is not None:
-                    # A failed write or sync is final for the process (S12): tried again at the next
+                    # A failed write or sync is final for the process: tried again at the next
                     # dial it might pass, and the disk still not know the peer. No space is not final.
                     self._on_failure(error)
                 raise

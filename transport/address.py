@@ -1,10 +1,10 @@
 """Addresses: ``host:port`` as text, and names turned into numbers without the default executor.
 
 Names are kept, never the numbers they once had: every attempt to connect resolves again, and a name
-that does not resolve is a peer that is down, not an error of the program (scenario S39).
+that does not resolve is a peer that is down, not an error of the program.
 
 ``loop.getaddrinfo`` would run in the loop's default thread pool, where other people's sleeping calls
-make connects time out (scenario S43). Look-ups here have threads of their own: one per name that is
+make connects time out. Look-ups here have threads of their own: one per name that is
 being looked up, daemonic, so that a name server that does not answer delays neither another name nor
 the end of the process.
 """
@@ -29,7 +29,9 @@ def parse_address(text: str) -> tuple[str, int]:
     elif ":" in host:
         raise ConfigurationError(f"address {text!r} is ambiguous", next_step="write an IPv6 address as [address]:port")
     if not colon or not host or not port_text.isascii() or not port_text.isdigit() or int(port_text) > 65535:
-        raise ConfigurationError(f"{text!r} is no address", next_step="write it as host:port, such as 127.0.0.1:7101")
+        raise ConfigurationError(
+            f"{text!r} is not an address", next_step="write it as host:port, such as 127.0.0.1:7101"
+        )
     return host, int(port_text)
 
 
@@ -110,7 +112,7 @@ class ThreadResolver:
                 failure = error
             except (UnicodeError, ValueError) as error:
                 # A label too long for the idna codec, or a NUL in the name.
-                failure = OSError(f"{host!r} is no host name: {error}")
+                failure = OSError(f"{host!r} is not a host name: {error}")
             try:
                 loop.call_soon_threadsafe(finish, found, failure)
             except RuntimeError:

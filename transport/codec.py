@@ -1,7 +1,7 @@
 """What frames carry: one typed, data-only body for each frame type.
 
 Bodies are msgpack arrays decoded straight into named tuples, so an ill-typed body is refused by the
-decoder itself and nothing in it can name a class or run code (scenario S37). Many requests or
+decoder itself and nothing in it can name a class or run code. Many requests or
 answers share a frame: the cost of a frame is paid per batch.
 
 The three bodies of the handshake are msgpack maps instead: a newer version may add fields to them
@@ -40,7 +40,7 @@ from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""The most of a snapshot that one InstallSnapshot may carry: a heartbeat may have to wait behind it (S36)."""
+"""The most of a snapshot that one InstallSnapshot may carry: a heartbeat may have to wait behind it."""
 
 
 class FrameType(IntEnum):

@@ -56,7 +56,7 @@ class FramedConnection(asyncio.Protocol):
     # -- what subclasses say ------------------------------------------------------------------------
 
     def opened(self) -> None:
-        """The connection stands; nothing has been sent or received."""
+        """The connection is open; nothing has been sent or received."""
 
     def received(self, frame_type: int, body: Any) -> None:
         """A frame whose body has its type. Raise :class:`FrameInvalid` if it has no place here."""
@@ -122,7 +122,7 @@ class FramedConnection(asyncio.Protocol):
 
     def _pong(self, number: int) -> None:
         if self.full:
-            # Whoever pings and does not read gets one answer when he does, not a heap of them.
+            # A peer that pings without reading gets one pong when it resumes.
             self._pong_owed = number
         else:
             self.write(encode_pong(number))
@@ -187,7 +187,7 @@ class FramedConnection(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=high_bytes, low=high_bytes // 4)
 
     def invalid(self, error: FrameInvalid) -> None:
-        """The other end sent what no end of ours sends."""
+        """The other end violated the protocol."""
         self.abort(error.message)
 
     def finish(self, why: str) -> None:
@@ -231,7 +231,7 @@ class FramedConnection(asyncio.Protocol):
         else:
             self._stuck_sweeps += 1
             if self._stuck_sweeps > STUCK_FRAME_SWEEPS:
-                self.abort("a frame was begun and not finished")
+                self.abort("timed out in the middle of a frame")
         return self.silent_sweeps
 
     @property

@@ -13,7 +13,7 @@ A frame is a header of 16 bytes and a body::
 All numbers are big-endian. The checksum covers the header too, so that a damaged type or length
 never yields a different frame. Magic and version stand first and are judged as soon as they arrive:
 an HTTP request or a TLS hello is refused at its first byte, and a length is checked against the
-limit before anything is reserved for it (scenario S37).
+limit before anything is reserved for it.
 """
 
 from __future__ import annotations
@@ -187,8 +187,8 @@ def _check_start(start: bytes) -> None:
             next_step="upgrade the older of the two ends",
         )
     raise FrameInvalid(
-        f"not a frame of fencepost: it starts with {start!r}{_guess(start)}",
-        next_step="check which port of which program the address names",
+        f"not a fencepost frame: it starts with {start!r}{_guess(start)}",
+        next_step="check the host and port",
     )
 
 

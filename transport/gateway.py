@@ -50,7 +50,7 @@ class Gateway:
     async def __call__(self, request: HttpRequest) -> HttpAnswer:
         standing = self._view.standing()
         if request.method not in ("GET", "HEAD"):
-            answer = problem(405, "USAGE", f"{request.method} is not answered here")
+            answer = problem(405, "USAGE", f"{request.method} is not allowed")
             answer = answer._replace(headers=(("Allow", "GET, HEAD"),))
         else:
             answer = self._route(request.path, standing)
@@ -77,7 +77,7 @@ class Gateway:
         if path == "/metrics":
             text, content_type = self._metrics()
             return HttpAnswer(200, text, content_type)
-        return problem(404, "NOT_FOUND", "here are /livez, /readyz, /readyz/CHECK, /leader and /metrics")
+        return problem(404, "NOT_FOUND", "the routes are /livez, /readyz, /readyz/CHECK, /leader and /metrics")
 
     def _ready(self, name: str) -> HttpAnswer:
         checks = self._view.checks()
@@ -96,7 +96,7 @@ def _leader(standing: Standing) -> HttpAnswer:
     if standing.leads:
         return json_answer({"leader": standing.leader, "term": standing.term, "address": standing.leader_address})
     if not standing.leader or standing.leader == standing.node:
-        return problem(503, "NO_LEADER", "this node knows of no leader that a quorum follows", term=standing.term)
+        return problem(503, "NO_LEADER", "this node knows of no confirmed leader", term=standing.term)
     return problem(
         503,
         "NOT_LEADER",

@@ -3,8 +3,7 @@
 The end that dialled says ``Hello``: its cluster, its name and instance, and whom it means to reach.
 The other answers ``Welcome`` with the same about itself, or ``Refuse`` with an error, and each end
 judges the other. An address that was given to another cluster's node, a node restored from an old
-copy of its disk, a second node under one name: all end here, with both terms and logs untouched
-(scenarios S21, S38).
+copy of its disk, a second node under one name: all end here, with both terms and logs untouched.
 
 Nodes that were first started with different lists of voters refuse each other too. Majorities of
 different lists need not meet: n1 started with n1, n2, n3 and n2 with n2, n3, n4 could be led by two
@@ -123,21 +122,21 @@ def check_peer_hello(
     known_instances: Mapping[str, str],
     retired: Collection[str] = (),
 ) -> None:
-    """Judge a ``Hello`` on the peer port. Raises :class:`HandshakeRefused`, :class:`BootstrapMismatch` among them.
+    """Check a ``Hello`` on the peer port. Raises :class:`HandshakeRefused`, :class:`BootstrapMismatch` among them.
 
     ``peers`` are the nodes that this one dials; another one is let in too. ``retired`` are those that
     were removed and refused as :class:`NotAMember`.
     """
     if hello.role != PEER:
         raise HandshakeRefused(
-            f"this is the peer port of node {local.node_id}, and a {hello.role} came",
+            f"this is the peer port of node {local.node_id}, but a {hello.role} connected",
             next_step=f"clients connect to {dialable(local.client_address) or 'its client port'}",
         )
     _check_version(hello.version, PEER_VERSION)
     _check_cluster(local, hello.cluster_id, hello.incarnation, hello.node_id)
     if hello.to_node_id != local.node_id:
         raise HandshakeRefused(
-            f"node {hello.node_id} means to reach {hello.to_node_id or 'nobody'}, but this is {local.node_id}",
+            f"node {hello.node_id} wants to reach {hello.to_node_id or 'nobody'}, but this is {local.node_id}",
             next_step=f"correct the address of {hello.to_node_id} in the configuration of {hello.node_id}",
         )
     _check_node_id(local, hello.node_id)
@@ -152,7 +151,7 @@ def check_peer_hello(
 
 
 def check_welcome(local: LocalNode, to_node_id: str, welcome: Welcome, *, known_instances: Mapping[str, str]) -> None:
-    """Judge the ``Welcome`` of the peer that was dialled. Raises as :func:`check_peer_hello` does."""
+    """Check the ``Welcome`` of the peer that was dialled. Raises as :func:`check_peer_hello` does."""
     _check_version(welcome.version, PEER_VERSION)
     _check_cluster(local, welcome.cluster_id, welcome.incarnation, welcome.node_id)
     if welcome.node_id != to_node_id:
@@ -166,10 +165,10 @@ def check_welcome(local: LocalNode, to_node_id: str, welcome: Welcome, *, known_
 
 
 def check_client_hello(local: LocalNode, hello: Hello) -> None:
-    """Judge a ``Hello`` on the client port. Raises :class:`HandshakeRefused`."""
+    """Check a ``Hello`` on the client port. Raises :class:`HandshakeRefused`."""
     if hello.role != CLIENT:
         raise HandshakeRefused(
-            f"this is the client port of node {local.node_id}, and a {hello.role} came"
+            f"this is the client port of node {local.node_id}, but a {hello.role} connected"
             + (f" ({hello.node_id})" if hello.node_id else ""),
             next_step="give the peer address of the node, not its client address",
         )
@@ -185,7 +184,7 @@ def check_client_hello(local: LocalNode, hello: Hello) -> None:
 
 
 def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: int = 0) -> None:
-    """Judge the ``Welcome`` a client gets; an empty ``cluster_id`` takes any cluster.
+    """Check the ``Welcome`` a client gets; an empty ``cluster_id`` takes any cluster.
 
     ``incarnation`` is the highest in which the client has met the cluster. A node of a lower one may still
     lead those that are left of it, and what it commits is lost to the cluster that came after.
@@ -199,8 +198,8 @@ def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: i
         )
     if welcome.incarnation < incarnation:
         raise IncarnationMismatch(
-            f"node {welcome.node_id} is of incarnation {welcome.incarnation} of cluster {welcome.cluster_id!r}, "
-            f"and others are of {incarnation}: it missed a restore or a forced recovery",
+            f"node {welcome.node_id} has incarnation {welcome.incarnation} of cluster {welcome.cluster_id!r}, "
+            f"and others have {incarnation}: it missed a restore or a forced recovery",
             next_step=f"stop {welcome.node_id}; fencepost explain INCARNATION_MISMATCH",
         )
 
@@ -226,8 +225,8 @@ def _check_cluster(local: LocalNode, cluster_id: str, incarnation: int, node_id:
         )
     if incarnation != local.incarnation:
         raise IncarnationMismatch(
-            f"node {node_id} is of incarnation {incarnation} of the cluster, but node {local.node_id} "
-            f"of {local.incarnation}: one of them missed a restore or a forced recovery",
+            f"node {node_id} has incarnation {incarnation} of the cluster, but node {local.node_id} "
+            f"has {local.incarnation}: one of them missed a restore or a forced recovery",
             next_step="stop the node of the lower incarnation; fencepost explain INCARNATION_MISMATCH",
         )
 
@@ -241,7 +240,7 @@ def _check_node_id(local: LocalNode, node_id: str) -> None:
     # It may end up in the log, as a vote or in a configuration, where parts are set off by blanks.
     if not node_id or len(node_id.encode()) > NODE_ID_BYTES_MAX or " " in node_id or not node_id.isprintable():
         raise HandshakeRefused(
-            f"the other end calls itself {node_id[:NODE_ID_BYTES_MAX]!r}, which is no node id",
+            f"the other end calls itself {node_id[:NODE_ID_BYTES_MAX]!r}, which is not a node id",
             next_step="check node.id of the other end",
         )
 
@@ -250,14 +249,14 @@ def _check_instance(
     local: LocalNode, node_id: str, instance_id: str, known_instances: Mapping[str, str], *, is_peer: bool
 ) -> None:
     if not instance_id:
-        raise HandshakeRefused(f"node {node_id} names no instance of its data directory")
+        raise HandshakeRefused(f"node {node_id} sent no instance id")
     known = known_instances.get(node_id)
     if known is not None and known != instance_id:
         next_step = f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED"
         if not is_peer:
             next_step = f"{next_step}; if it was never a member: join under a node id that was never used"
         raise InstanceChanged(
-            f"node {node_id} came with instance {instance_id} of its data directory, but {local.node_id} knows it "
+            f"node {node_id} connected with instance {instance_id} of its data directory, but {local.node_id} knows it "
             f"as {known}: its disk was wiped or replaced, and what it had acknowledged may be lost",
             next_step=next_step,
         )

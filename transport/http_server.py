@@ -36,7 +36,7 @@ _REQUEST_LINE = re.compile(rb"([A-Z]{1,20}) (/[!\"$-~]{0,8000}) HTTP/1\.([01])")
 """Without #: a fragment is never sent, and who passes it on may cut the path there."""
 _HEADER = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}):[ \t]*([\t\x20-\x7e\x80-\xff]*?)[ \t]*")
 _ONCE = frozenset({"host", "content-length", "content-type", "authorization", "idempotency-key"})
-"""Headers that a request may have once only: two of them are two opinions."""
+"""Headers that a request may have once only, because duplicates would be ambiguous."""
 _PHRASES = {
     200: "OK", 201: "Created", 202: "Accepted", 204: "No Content", 400: "Bad Request", 403: "Forbidden",
     404: "Not Found", 405: "Method Not Allowed", 408: "Request Timeout", 409: "Conflict", 411: "Length Required",
@@ -99,27 +99,27 @@ def read_head(head: bytes, body_bytes_max: int) -> _Head:
             raise Malformed(400, "a header is not NAME: VALUE")
         name = header[1].decode("ascii").lower()
         if name in seen and (name in _ONCE or name.startswith("x-fencepost-")):
-            raise Malformed(400, f"the header {name} is there twice")
+            raise Malformed(400, f"the header {name} appears twice")
         seen.add(name)
         headers.append((name, header[2].decode("latin-1")))
     values = dict(headers)
     if found[3] == b"1" and "host" not in values:
-        raise Malformed(400, "a request of HTTP/1.1 has a Host header")
+        raise Malformed(400, "HTTP/1.1 requires a Host header")
     target = found[2].decode("ascii")
     request = HttpRequest(found[1].decode("ascii"), unquote(target.partition("?")[0]), target, headers, b"")
     keeps = found[3] == b"1" and "close" not in values.get("connection", "").lower()
     expects = values.get("expect", "").lower()
     if expects not in ("", "100-continue"):
-        raise Malformed(417, "only Expect: 100-continue is known")
+        raise Malformed(417, "only Expect: 100-continue is supported")
     return _Head(request, _body_bytes(values, body_bytes_max), keeps, bool(expects))
 
 
 def _body_bytes(values: dict[str, str], most: int) -> int:
     if "transfer-encoding" in values:
-        raise Malformed(411, "send the body with a Content-Length; transfer encodings are not read here")
+        raise Malformed(411, "send the body with a Content-Length; transfer encodings are not supported")
     length = values.get("content-length", "0")
     if not (length.isascii() and length.isdigit() and len(length) < 20):
-        raise Malformed(400, "the Content-Length is no number")
+        raise Malformed(400, "the Content-Length is not a number")
     if int(length) > most:
         raise Malformed(413, f"a body of {length} bytes; the limit is {most}")
     return int(length)
@@ -177,7 +177,7 @@ class _Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def eof_received(self) -> bool:
-        return self._task is not None  # Who has said all may still wait for the answer.
+        return self._task is not None  # A half-closed client may still wait for the answer.
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None

@@ -2,7 +2,7 @@
 
 The node gets a frame's requests as one list and gives back answers as lists; nothing here is done
 per request. A client that sends without reading is told BUSY at a bound of unanswered requests, and
-closed when it stops reading its answers: it can slow itself, not the node (scenario S35).
+closed when it stops reading its answers: it can slow itself, not the node.
 """
 
 from __future__ import annotations

@@ -3,13 +3,13 @@
 The *urgent* lane holds all messages but parts of snapshots. They may be lost but must not pile up: a
 heartbeat makes the one before it worthless, and when there is no room everything goes at once, because
 what remains after a gap would be refused anyway and the leader has to look again at what the peer
-holds (scenario S35).
+holds.
 
 The *bulk* lane holds one part of a snapshot. A part is written only when nothing urgent waits and the
 peer has *read* the part before it, which the answer to a ping behind that part tells. What a write
 returned for would not do: megabytes lie in the buffers of two kernels and of what is between them,
 and a heartbeat would have to wait behind all of them. So it never waits behind more than one part,
-however slow the peer (scenario S36). A newer part takes the place of one that waits; whoever sent
+however slow the peer. A newer part takes the place of one that waits; whoever sent
 that one sends it again.
 """
 

@@ -66,7 +66,7 @@ class LinkOwner(Protocol):
     def hello_to(self, peer: str) -> Hello: ...
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
-        """Judge the peer. Raises :class:`HandshakeRefused`."""
+        """Check the peer. Raises :class:`HandshakeRefused`."""
 
     def told(self, error: FencepostError) -> None:
         """Why the peer does not let this node in."""

@@ -24,7 +24,7 @@ class ArrivalOwner(Protocol):
     handler: PeerHandler
 
     def greeted(self, hello: Hello) -> None:
-        """Judge a peer that dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
+        """Check a peer that dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
 
     def arrived(self, connection: PeerConnection) -> None: ...
 

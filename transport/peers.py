@@ -34,10 +34,10 @@ class PeerTransport:
 
     ``listen`` and the values of ``peers`` are ``host:port``. ``known_instances`` are the instance ids
     by which peers were met before, and ``remember_instance(node_id, instance_id)`` makes a new one
-    durable before the peer is admitted (scenario S21). ``on_failure`` hears of what ends the node: a
+    durable before the peer is admitted. ``on_failure`` hears of what ends the node: a
     task that died, which is a bug (without it the event loop's exception handler hears of that), and a
     disk that failed under ``remember_instance``. Raises :class:`ConfigurationError` when what is given
-    for a peer is no address.
+    for a peer is not an address.
     """
 
     def __init__(
@@ -134,7 +134,7 @@ class PeerTransport:
     async def start(self) -> None:
         """Listen, and begin to dial. Does not wait for any peer.
 
-        Raises :class:`ConfigurationError` when the listening address cannot be had.
+        Raises :class:`ConfigurationError` when the listening address is not available.
         """
         await self._port.start()
         for peer, address in self._addresses.items():
@@ -161,7 +161,7 @@ class PeerTransport:
         self._tasks.discard(task)
         if task.cancelled():
             return
-        # A link's task ends by cancellation alone: whatever else ends it must not go unseen (S41).
+        # A link's task ends by cancellation alone: whatever else ends it must not go unseen.
         error = task.exception() or RuntimeError(f"{task.get_name()} ended")
         if self._on_failure is not None:
             self._on_failure(error)
@@ -222,9 +222,9 @@ class PeerTransport:
         To be called on the event loop, whenever the members or their addresses change; also before
         ``start``. This node itself may be among them. A peer whose address has changed is dialled anew,
         and what was written to a peer that is gone still goes out; of both the handler is told that they
-        are unreachable. What is no address at all is a peer that is down: its link says so.
+        are unreachable. What is not an address at all is a peer that is down: its link says so.
 
-        ``retired`` are node ids that were removed for good; they are refused in the handshake
+        ``retired`` are node ids that were removed permanently; they are refused in the handshake
         (:class:`~.handshake.NotAMember`) until they are named again. Give those of the *committed*
         configuration: one that is not may yet be undone, and a node that lags must not refuse a leader
         over it. Without it, whoever leaves the list by this call counts as removed.
@@ -256,7 +256,7 @@ class PeerTransport:
 
     def _hang_up(self, link: PeerLink) -> PeerLink:
         del self._links[link.peer]
-        why = "its address has changed" if link.peer in self._addresses else "it is no peer any more"
+        why = "its address has changed" if link.peer in self._addresses else "it is no longer a peer"
         connection = link.stop(why)
         if connection is not None:
             self._leaving.append(connection)
@@ -284,12 +284,12 @@ class PeerTransport:
 
     def told(self, error: FencepostError) -> None:
         if isinstance(error, AcknowledgedLost | AlreadyRunning) and self._on_failure is not None:
-            # This node has forgotten what others rest on: it must not vote, nor acknowledge anything.
+            # This node has lost state that others rely on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
         """Close the connections with a peer, and refuse it once with ``error`` when it dials again: by that it
-        hears why, and stops. If it has come to its senses until then, it is let in the next time."""
+        hears why, and stops. The attempt after that is admitted."""
         self._turned_away[peer] = error
         link, arrived = self._links.get(peer), self._arrived.get(peer)
         if link is not None and link.connection is not None:
@@ -315,5 +315,5 @@ class PeerTransport:
 
     def link_broke(self, peer: str) -> None:
         if not self._closing:
-            # Not from within ``send``: the node is in the middle of carrying out effects there.
+            # Not from within ``send``: the node is in the middle of executing effects there.
             asyncio.get_running_loop().call_soon(self.handler.unreachable, peer)

@@ -1,4 +1,4 @@
-"""Log lines that strangers can cause: at most one a while for each kind, with a count of the rest."""
+"""Rate limiting for log lines that remote connections can trigger."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ..raft.logs import get_logger
 class RateLimitedLog:
     """``warning`` logs an event at most once every ``interval_s``; the next line says how many it kept back.
 
-    A thousand idle or garbage connections must leave one line, not a full disk (scenario S37).
+    A thousand idle or garbage connections must leave one line, not a full disk.
     """
 
     def __init__(self, now_s: Callable[[], float], *, interval_s: float = 10.0, log: Any = None) -> None:

@@ -104,7 +104,7 @@ class Port(Acceptor):
             victim = connection if oldest is None else oldest
             self.log.warning("connection_limit_reached", port=self.kind, limit=self._most)
             error = Busy(
-                f"too many connections: the {self.kind} port takes {self._most}",
+                f"too many connections: the {self.kind} port allows {self._most}",
                 next_step="use fewer connections; for clients, the limit is limits.client_connections",
             )
             victim.refuse(error)

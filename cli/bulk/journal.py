@@ -94,7 +94,7 @@ class Journal:
 
     def _not_ours(self) -> ConfigurationError:
         return ConfigurationError(
-            f"--resume-file {self._path} is no resume file of this version; nothing was sent",
+            f"--resume-file {self._path} is not a resume file of this version; nothing was sent",
             next_step="give another file, or remove it: submitting everything again is safe, ids are remembered",
         )
 

@@ -46,7 +46,7 @@ def ended(summary: Summary) -> int:
 
 def text(summary: Summary) -> str:
     named = [f"{summary.fates[fate]} {fate.value.replace('_', ' ')}" for fate in Fate if summary.fates[fate]]
-    return ", ".join(named) or "nothing has ended yet"
+    return ", ".join(named) or "nothing finished yet"
 
 
 async def _as_lines(render: Renderer, summary: Summary, total: int | None, every_s: float) -> None:

@@ -28,7 +28,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """One line of the input that is none. Nothing is sent for it."""
+    """An invalid line of the input. Nothing is sent for it."""
 
     line: int
     operation_id: str

@@ -127,7 +127,7 @@ def quorum_critical(node: str) -> None:
     body = session.run(members_of)
     members = {member["node"]: member for member in body["members"]}
     if node not in members:
-        raise NotFound(f"{node} is no member of this cluster", next_step="fencepost member list")
+        raise NotFound(f"{node} is not a member of this cluster", next_step="fencepost member list")
     there = {name for name, member in members.items() if name != node and is_responsive(member)}
     rows = []
     configuration = body["configuration"]
@@ -141,7 +141,9 @@ def quorum_critical(node: str) -> None:
         role = "" if node in voters else f"; {node} has no vote there"
         rows.append(_row(name, enough, f"{len(left)} of {len(voters)} without it, {needed} needed{role}", left=left))
     if members[node]["leader"]:
-        rows.append(_row("leader", True, f"{node} leads: fencepost cluster transfer-leader first costs less"))
+        rows.append(
+            _row("leader", True, f"{node} leads: fencepost cluster transfer-leader first avoids an election timeout")
+        )
     _show(session, "quorum-critical", rows, f"without {node} there is no majority of", "fencepost member list")
 
 
@@ -168,7 +170,7 @@ def fences() -> None:
         elif wanted is None or token == wanted:
             found = f"{token_text(token)}, held by {fence['holder']}"
         else:
-            found = f"stands at {token_text(token)}, but the leader's token is {token_text(wanted)}"
+            found = f"is {token_text(token)}, but the leader's token is {token_text(wanted)}"
         ok = not fence["error"] and token is not None and token == wanted
         rows.append(_row(name, ok, found, guarantee=fence["guarantee"], token=token, leader_token=wanted))
     _show(session, "fences", rows, "not the leader's fence", "fencepost resource fences")

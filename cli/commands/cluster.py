@@ -65,7 +65,7 @@ def init(nodes: str, out: Path, cluster_id: str | None, resources: Path | None) 
         render.show("ClusterInit", body, list(body))
         return
     render.line(f"cluster {cluster}: wrote {', '.join(str(path) for path in files)}")
-    render.line("Start each node in a shell of its own:")
+    render.line("Start each node in a separate shell:")
     for line in starts:
         render.line(f"  {line}")
     render.line("Then:" if out == Path() else f"Then, in {out}:")
@@ -95,7 +95,7 @@ def parse_nodes(text: str) -> dict[str, str]:
         except ValueError as error:
             problems.append(f"{part.strip() or '(empty)'}: {error}")
     if problems:
-        raise UsageProblem("--nodes is wrong; nothing was written", tried=problems)
+        raise UsageProblem("--nodes is invalid; nothing was written", tried=problems)
     return found
 
 
@@ -111,5 +111,5 @@ def _read_resources(path: Path) -> str:
     if others:
         # Other keys would be duplicated in the node's file, or end up in the wrong section.
         names = ", ".join(f"{key!r}" for key in others)
-        raise UsageProblem(f"--resources: {path} holds {names} beside 'resources'; nothing was written")
+        raise UsageProblem(f"--resources: {path} holds {names} besides 'resources'; nothing was written")
     return text

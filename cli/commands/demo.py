@@ -13,7 +13,7 @@ from ..app import FencepostCommand, current_session, run_async
 @click.command(
     cls=FencepostCommand,
     examples=("fencepost demo", "fencepost demo --scenario crash-loop --keep demo --seed 7"),
-    short_help="Watch a frozen leader's late write refused.",
+    short_help="See the fence refuse a deposed leader.",
     help="Start real nodes and a SQLite ledger on this machine, submit payments, inject a fault, and verify from the "
     "files on disk that each payment took effect exactly once. Takes about 15 s. Exit code 8 if a check fails.",
 )
@@ -27,8 +27,8 @@ from ..app import FencepostCommand, current_session, run_async
     "partition: the leader is cut off from its peers.",
 )
 @click.option("--keep", type=click.Path(path_type=Path), metavar="DIR", help="Leave ledger, logs and settings in DIR.")
-@click.option("--seed", type=click.IntRange(min=0), metavar="N", help="Same payments as in the run that printed it.")
-@click.option("--plain", is_flag=True, help="Plain lines on a terminal too.")
+@click.option("--seed", type=click.IntRange(min=0), metavar="N", help="Repeat the payments of an earlier run.")
+@click.option("--plain", is_flag=True, help="Disable the live display.")
 @click.pass_context
 def demo(ctx: click.Context, nodes: str, scenario: str, keep: Path | None, seed: int | None, plain: bool) -> None:
     # Imported here so that --help does not load the test harness.

@@ -42,7 +42,7 @@ async def _events(session: Session, follow: bool, last: int, interval_s: float) 
         if not follow:
             for endpoint, answer in answers.items():
                 if isinstance(answer, FencepostError):
-                    render.warning(f"{endpoint} does not answer; what happened there is missing")
+                    render.warning(f"{endpoint} does not answer; its events are missing")
             render.show("ClusterEventList", {"items": rows}, _COLUMNS, rows="items")
             return
         seen = set(found)

@@ -64,4 +64,4 @@ def _hand_over(method: str, **parameters: str) -> None:
     }
     session.render.show("LeadershipChange", body, _COLUMNS)
     if body["drained"] is False:
-        session.render.warning("effects were still under way; the new leader reconciles them")
+        session.render.warning("effects were still running; the new leader reconciles them")

@@ -108,7 +108,7 @@ def _entries(row: Mapping[str, Any]) -> str:
     "with ?.",
 )
 @_data_dir
-@click.option("-n", "number", type=click.IntRange(min=0), default=LAST, show_default=True, help="How many.")
+@click.option("-n", "number", type=click.IntRange(min=0), default=LAST, show_default=True, help="Number of entries.")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new entries.")
 def tail(data_dir: Path | None, number: int, follow: bool) -> None:
     session = current_session()

@@ -82,7 +82,7 @@ async def members_of(client: Client) -> dict[str, Any]:
         return dict(await client.call("member.list", {}, leader=True))
     except FencepostError as error:
         if not error.next_step or error.next_step == "fencepost status":
-            error.next_step = "fencepost member list --stale  shows what a node that is up knows"
+            error.next_step = "fencepost member list --stale  shows the view of any running node"
         raise
 
 
@@ -97,12 +97,13 @@ def _state_of(body: Mapping[str, Any]) -> list[str]:
     lines = [_strength(configuration)]
     if configuration["joint"]:
         lines.append(
-            f"a change is under way: from {' '.join(configuration['outgoing'])} to {' '.join(configuration['voters'])}"
+            f"a change is in progress: from {' '.join(configuration['outgoing'])} "
+            f"to {' '.join(configuration['voters'])}"
         )
     elif not body["committed"]:
-        lines.append(f"a change is under way, at index {body['configuration_index']}")
+        lines.append(f"a change is in progress, at index {body['configuration_index']}")
     if configuration["retired"]:
-        lines.append(f"removed for good: {' '.join(configuration['retired'])}")
+        lines.append(f"removed permanently: {' '.join(configuration['retired'])}")
     return lines
 
 
@@ -217,9 +218,9 @@ def remove(node: str, dry_run: bool, yes: bool) -> None:
 def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any], node: str) -> list[str]:
     """Warnings about removing ``node``. ``after`` is the resulting configuration."""
     row = next(row for row in members if row["node"] == node)
-    found = [f"{node} is removed for good: no node is ever called {node} again"]
+    found = [f"{node} is removed permanently: its id cannot be reused"]
     if row["leader"]:
-        found.append(f"{node} leads, and hands leadership over first")
+        found.append(f"{node} is the leader, and transfers leadership first")
     if row["part"] == "learner":
         return found
     silent = [each["node"] for each in members if each["node"] in after["voters"] and not is_responsive(each)]
@@ -230,7 +231,7 @@ def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any],
             f"needed, and {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
         )
     elif voters - len(silent) == quorum:
-        found.append(f"no failure can be survived then: {quorum} of {voters} voters are needed and no more are up")
+        found.append(f"no further failure can be tolerated: {quorum} of {voters} voters are needed and no more are up")
     return found
 
 

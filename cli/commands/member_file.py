@@ -64,7 +64,7 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
         if owner:
             raise UsageProblem(f"{taken} is the address of {owner}; nothing was written")
     if address == clients:
-        raise UsageProblem(f"{address} cannot be for peers and for clients; nothing was written")
+        raise UsageProblem(f"{address} cannot serve both peers and clients; nothing was written")
     reached = {each: at for each, at in peers.items() if at}
     own = node_tables(example.cluster.id, node, address, clients, reached, join=True, incarnation=incarnation)
     text = own + shared_tables(example.source)
@@ -105,7 +105,7 @@ def shared_tables(path: Path) -> str:
     if not _reads_as(rest, wanted):
         raise ConfigurationError(
             f"{path}: cannot tell the tables of this node from the others; nothing was written",
-            next_step="give [cluster], [node] and [peers] headers of their own, on lines of their own",
+            next_step="give [cluster], [node] and [peers] each a table header on a separate line",
         )
     return "\n" + rest.lstrip("\n") if rest.strip() else ""
 

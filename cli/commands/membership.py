@@ -48,7 +48,7 @@ def member_lines(members: Mapping[str, Any]) -> list[str]:
     lines = []
     if members["joint"]:
         came, gone = " ".join(members["voters"]), " ".join(members["outgoing"])
-        lines.append(f"a change of members is under way: from {gone} to {came}")
+        lines.append(f"a membership change is in progress: from {gone} to {came}")
     if members["learners"]:
         lines.append(f"learners, which do not vote: {' '.join(members['learners'])}")
     return lines

@@ -181,7 +181,7 @@ def _send_one(session: Session, send: Send, operation_id: str) -> None:
         raise
     session.render.show("CommandDecision", body, _COLUMNS)
     if not body["definite"]:
-        session.render.warning(f"an attempt is under way or may have been applied; {show}")
+        session.render.warning(f"an attempt is running or may have been applied; {show}")
 
 
 def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
@@ -194,7 +194,7 @@ def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
         body = {"action": verb, "dry_run": False, "matched": len(items), "counts": dict(counts), "items": items}
         session.render.show("CommandDecisionList", body, _COLUMNS, rows="items", footer=[summary])
     if counts["requested"]:
-        session.render.warning("'requested' is not definite: an attempt is under way or may have been applied")
+        session.render.warning("'requested' is not definite: an attempt is running or may have been applied")
     if batch.errors:
         error = next((each for each in batch.errors if isinstance(each, OutcomeUnknown)), batch.errors[0])
         done = len(items) - counts["refused"] - counts["skipped"] - counts["unknown"]

@@ -16,8 +16,8 @@ from ..app import FencepostCommand, current_session, run_async
     examples=("fencepost proxy --config proxy.toml", "fencepost proxy --config proxy.toml --check"),
     short_help="A fence in front of an HTTP API that has none.",
     help="Run a proxy in front of an HTTP API that cannot compare tokens. It compares the token, recognises the "
-    "operation id and marks the request as let through in one durable step, then sends it; a repeat gets the first "
-    "answer. Runs until SIGINT or SIGTERM. One process for each API; nothing may reach the API beside it.",
+    "operation id and records the request in one durable step, then sends it; a repeat gets the first "
+    "answer. Runs until SIGINT or SIGTERM. Run one process per API, and let nothing bypass it.",
 )
 @click.option(
     "--config",
@@ -27,7 +27,7 @@ from ..app import FencepostCommand, current_session, run_async
     type=click.Path(path_type=Path),
     help="A TOML file with a table [proxy].",
 )
-@click.option("--check", is_flag=True, help="Read the file and end.")
+@click.option("--check", is_flag=True, help="Validate the file and exit.")
 @click.pass_context
 def proxy(ctx: click.Context, path: Path, check: bool) -> None:
     from ...runtime.logs import configure_logging

@@ -56,7 +56,7 @@ def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | 
     again = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(data_dir))}"
     if not unsafe:
         raise UsageProblem(
-            "acknowledged commands may be lost by this, so --unsafe has to be given; nothing was changed",
+            "acknowledged commands may be lost, so --unsafe is required; nothing was changed",
             next_step=f"{again} --dry-run",
         )
     members = {} if nodes is None else parse_nodes(nodes)
@@ -80,7 +80,7 @@ def consequences(prospect: Prospect) -> list[str]:
     """The warnings shown before a recovery."""
     node, before = prospect.identity.node_id, prospect.configuration
     if prospect.resumed:
-        return [f"a recovery of {node} was cut short; this one completes it"]
+        return [f"a recovery of {node} was interrupted; this one completes it"]
     others = [member for member in before.members if member != node]
     found = []
     if before.voters == (node,) and not before.outgoing:
@@ -88,18 +88,18 @@ def consequences(prospect: Prospect) -> list[str]:
     elif not before.is_voter(node):
         found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
     lost = f"everything after index {prospect.last_index} is lost, including acknowledged commands"
-    found.append(f"what only {', '.join(others)} had, {lost}" if others else lost)
+    found.append(f"{lost} held only by {', '.join(others)}" if others else lost)
     if prospect.last_index > prospect.commit_index:
         first, last = prospect.commit_index + 1, prospect.last_index
         which = f"entry {last} was" if first == last else f"entries {first} to {last} were"
         found.append(
             f"{which} not known to be committed on {node} and will be: others "
-            "may have committed other entries in their place, which are lost, and somebody may have been told that "
-            "what is there was not executed"
+            "may have committed other entries in their place, which are lost, and clients may have been told that "
+            "these commands were not executed"
         )
     old = prospect.identity.incarnation
     found.append(
-        f"incarnation {prospect.incarnation} begins: nodes of incarnation {old} are refused for good; "
+        f"incarnation {prospect.incarnation} begins: nodes of incarnation {old} are refused permanently; "
         "stop them, move their data directories away, and add them again with empty ones"
     )
     return found
@@ -145,9 +145,9 @@ def _incarnation(row: Mapping[str, Any]) -> str:
 
 def _next(node: str, configuration: Configuration) -> list[str]:
     lines = [
-        f"Start {node}, and nothing else of the old cluster:",
+        f"Start {node}, but no other node of the old cluster:",
         "  fencepost node start --config FILE",
-        "Then add the others, each with an empty data directory and a file of its own:",
+        "Then add the others, each with an empty data directory and a new configuration file:",
         f"  fencepost member config ID HOST:PORT --like {node}.toml --out ID.toml",
     ]
     lines += [f"  fencepost member promote {learner}" for learner in configuration.learners]

@@ -102,7 +102,7 @@ def _save_offline(session: Session, file: Path, data_dir: Path, force: bool) -> 
             draft.append(chunk)
     if state.last_index > state.label.last_index:
         session.render.warning(
-            f"the log of {data_dir} goes on to index {state.last_index}; everything after index "
+            f"the log of {data_dir} continues to index {state.last_index}; everything after index "
             f"{state.label.last_index} was not known to be committed there, and is not in the file"
         )
 
@@ -201,7 +201,7 @@ def inspect(file: Path) -> None:
         *(Column(f"commands of {name}", _counts(name)) for name in commands),
     ]
     session.render.show(
-        "SnapshotInspect", body, columns, footer=() if commands or application.summary else ["no commands are in it"]
+        "SnapshotInspect", body, columns, footer=() if commands or application.summary else ["it contains no commands"]
     )
 
 

@@ -125,7 +125,10 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
     errors += [f"{name}: not defined here, and {count} waiting for it" for name, count in undefined.items()]
     if differences := (answer.get("state_digest") or {}).get("differences"):
         errors.append(f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED")
-    errors += [*sent_snapshots(answer), *([f"hands over to {to}"] if (to := answer.get("transfer_to")) else [])]
+    errors += [
+        *sent_snapshots(answer),
+        *([f"transferring leadership to {to}"] if (to := answer.get("transfer_to")) else []),
+    ]
     return {
         "endpoint": endpoint,
         "reachable": True,
@@ -193,7 +196,7 @@ def _leader_line(body: Mapping[str, Any]) -> str:
     named = f"{leader['agree']} of {leader['voters']} voters"
     if leader["confirmed"]:
         return f"leader {leader['node']} in term {leader['term']}, confirmed; named by {named}"
-    why = "and it does not answer itself" if leader["gone"] else "which is not a majority"
+    why = "but it does not answer" if leader["gone"] else "which is not a majority"
     return f"leader {leader['node']} in term {leader['term']}, UNCONFIRMED: named by {named}, {why}"
 
 
@@ -221,13 +224,13 @@ def _warnings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
         # Each leader sets its own, so retention would change with the leader.
         (
             "retention_wanted",
-            "the nodes' [outbox] retention differs, and the leader's counts",
+            "the nodes' [outbox] retention differs, and the leader's applies",
             lambda wanted: retention_text(wanted["window_ns"], wanted["ended_max"]),
         ),
         # A leader trusts its lease for its own election timeout, while the others wait for theirs.
         (
             "timing",
-            "the nodes' [raft] times differ, and a leader may trust itself for longer than others wait",
+            "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout",
             _timing_text,
         ),
     )

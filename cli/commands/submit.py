@@ -44,7 +44,7 @@ always safe: it joins the running command or answers with the stored result (rep
 Files may be UTF-8, UTF-16 or UTF-32, and compressed with gzip. With --bulk the payload argument ("@FILE" or "-") holds
 many commands: JSON lines, a JSON array of objects, or CSV with a header (all values are strings). Lines of one lane are
 executed in the order of the file, also over retries and failovers. Malformed lines are reported and counted as
-refused; the others go on. When the cluster stays away for --timeout, the run stops. It can be repeated as it is.
+refused; the rest continue. The run stops if the cluster is unavailable for --timeout, and is safe to repeat.
 
 Exit codes: 0 done; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command failed. Of a
 bulk run the first that applies: 5, 3 or 4, 6, 8, 2."""
@@ -64,8 +64,8 @@ bulk run the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.argument("payload", default="{}", metavar="[JSON|-|@FILE]")
 @click.option("--id", "operation_id", metavar="ID", help="Operation id. Default: a new UUIDv7.")
 @click.option("--lane", default="", help="Commands of one lane run one after another, in log order.")
-@click.option("--not-before", metavar="TIME", help="Not to be executed before: +10m, or 2027-01-31T08:00Z.")
-@click.option("--deadline", metavar="TIME", help="Not to be begun from then on; it is a dead letter then.")
+@click.option("--not-before", metavar="TIME", help="Earliest execution time: +10m, or 2027-01-31T08:00Z.")
+@click.option("--deadline", metavar="TIME", help="If not started by then, it becomes a dead letter.")
 @click.option(
     "--wait", type=click.Choice(["accepted", "committed", "done"]), default="done", show_default=True,
     envvar="FENCEPOST_WAIT", help="How long to wait.",
@@ -76,13 +76,13 @@ bulk run the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option("--payload-field", metavar="PATH", default="", help="Bulk: the payload. Default: the whole line.")
 @click.option(
     "--lane-missing", type=click.Choice(["none", "error"]), default="none", show_default=True,
-    help="Bulk: a line without its lane has none, or is refused.",
+    help="Bulk: what a missing lane field means.",
 )  # fmt: skip
 @click.option(
-    "--window", type=click.IntRange(1, 10_000), default=256, show_default=True, help="Bulk: under way at once."
+    "--window", type=click.IntRange(1, 10_000), default=256, show_default=True, help="Bulk: commands in flight."
 )
 @click.option(
-    "--resume-file", type=click.Path(path_type=Path), metavar="FILE", help="Bulk: skip what it says has ended."
+    "--resume-file", type=click.Path(path_type=Path), metavar="FILE", help="Bulk: record and skip finished lines."
 )
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
 @click.pass_context
@@ -101,7 +101,7 @@ def submit(ctx: click.Context, /, resource: str, effect: str, payload: str, bulk
         raise UsageProblem(f"{names}: only {'without' if bulk else 'with'} --bulk; nothing was sent")
     if options["operation_id"] == "":
         # Most likely a variable that is not set. With a made-up id, trying again would act twice.
-        raise UsageProblem("--id is empty; nothing was sent", next_step="leave --id out to have an id made")
+        raise UsageProblem("--id is empty; nothing was sent", next_step="omit --id to generate one")
     if bulk:
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads JSON lines: give @FILE, or - for stdin; nothing was sent")
@@ -274,7 +274,7 @@ def _show_summary(session: Session, summary: Summary) -> None:
     footer = []
     if summary.reroutes:
         longest = f"{summary.longest_reroute_s:.1f} s"
-        footer.append(f"another node answered {summary.reroutes} times; the longest wait for it was {longest}")
+        footer.append(f"the leader changed {summary.reroutes} times; the longest pause was {longest}")
     if summary.stopped:
         footer.append(f"stopped {summary.stopped}; later lines were not read")
     if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED]:

@@ -87,9 +87,7 @@ def replay(entries: list[Entry]) -> OutboxMachine:
     machine = OutboxMachine()
     for index, entry in enumerate(entries, 1):
         if entry.index != index:
-            raise CheckFailed(
-                f"no log holds entry {index} any more, and entry {entry.index} cannot be replayed without"
-            )
+            raise CheckFailed(f"no log holds entry {index} any more, and entry {entry.index} cannot be replayed")
         if entry.kind == EntryKind.OUTBOX:
             machine.apply(entry)
     return machine

@@ -115,6 +115,6 @@ def _draw(picture: Picture) -> RenderableType:
     payments.add_row(
         Text("payments"),
         ProgressBar(total=max(picture.submitted, 1), completed=picture.answered, width=30),
-        Text(f"{picture.answered} answered, {under_way} under way", style="bold" if under_way > 10 else ""),
+        Text(f"{picture.answered} answered, {under_way} pending", style="bold" if under_way > 10 else ""),
     )
     return Padding(Group(table, payments), (1, 0, 0, 3))

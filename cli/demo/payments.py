@@ -25,7 +25,7 @@ DEFINITIONS = f"""
 [resources.{RESOURCE}]
 kind = "sqlite"                  # fenced: fence, dedupe and effect are one transaction
 path = "{LEDGER_FILE}"
-# No unique key: nothing in this table keeps a payment from standing in it twice.
+# No unique key: nothing in this table keeps a payment from being inserted twice.
 schema = "CREATE TABLE IF NOT EXISTS entries(payment TEXT, account TEXT, cents INTEGER, memo TEXT)"
 [resources.{RESOURCE}.effects.pay]
 sql = "INSERT INTO entries VALUES (:operation_id, :account, :cents, :memo)"

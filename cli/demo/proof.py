@@ -60,13 +60,13 @@ def _exactly_once(evidence: Evidence) -> Finding:
         count = standing.pop(payment.operation_id, 0)
         answer = evidence.answers.get(payment.operation_id) or evidence.errors.get(payment.operation_id, "no answer")
         if count != 1:
-            problems.append(f"{payment.operation_id} took effect {count} times (its client heard: {answer})")
+            problems.append(f"{payment.operation_id} took effect {count} times (its client received: {answer})")
         elif tuple(by_id[payment.operation_id]) != tuple(payment):
             stands = by_id[payment.operation_id]
-            problems.append(f"{payment.operation_id} was submitted as {payment[1:]} and stands as {stands[1:]}")
+            problems.append(f"{payment.operation_id} was submitted as {payment[1:]} but stored as {stands[1:]}")
         if answer != OperationState.SUCCEEDED:
-            problems.append(f"{payment.operation_id}: its client heard {answer}")
-    problems += [f"{payment!r} stands in the ledger and was never submitted" for payment in standing]
+            problems.append(f"{payment.operation_id}: its client received {answer}")
+    problems += [f"{payment!r} is in the ledger but was never submitted" for payment in standing]
     number = len(evidence.submitted)
     return Finding(f"{number} payments submitted, and each took effect exactly once (guarantee: fenced)", problems)
 
@@ -119,8 +119,8 @@ def _money(evidence: Evidence) -> Finding:
 
 def _stopped(evidence: Evidence) -> Finding:
     codes = evidence.exit_codes
-    problems = [f"{node} ended with {code}" for node, code in codes if code != 0]
-    return Finding(f"{len(codes)} times a node was asked to stop, and it ended by itself with 0", problems)
+    problems = [f"{node} exited with {code}" for node, code in codes if code != 0]
+    return Finding(f"{len(codes)} graceful shutdowns, each with exit code 0", problems)
 
 
 # -- what a scenario set out to show ------------------------------------------------------------------
@@ -141,18 +141,18 @@ def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
     problems = []
     if not refused:
         problems.append(
-            f"not shown: {node} was frozen while it carried out {name}, and the ledger has no record of refusing it; "
-            "either the late write never came, or it was let in"
+            f"not shown: {node} was frozen while executing {name}, and the ledger has no record of refusing it; "
+            "the late write either never arrived or was accepted"
         )
     for refusal in refused:
         if refusal.token >= refusal.stored:
-            problems.append(f"the ledger refused {refusal.token} while its fence stood at {refusal.stored}")
+            problems.append(f"the ledger refused {refusal.token} while its fence was at {refusal.stored}")
         if refusal.token not in tried_under:
-            problems.append(f"{name} was refused under {refusal.token}; by the log nobody tried it under that token")
+            problems.append(f"{name} was refused under {refusal.token}; the log has no attempt with that token")
         if not _said_so(evidence, node, refusal.token):
-            problems.append(f"{node} never wrote down that {refusal.token} was refused")
-    seen = f" ({refused[0].token}, and the fence stood at {refused[0].stored})" if refused else ""
-    return Finding(f"{node}'s late write of {name} came and was refused{seen}", problems)
+            problems.append(f"{node} never logged that {refusal.token} was refused")
+    seen = f" ({refused[0].token}, and the fence was at {refused[0].stored})" if refused else ""
+    return Finding(f"{node}'s late write of {name} arrived and was refused{seen}", problems)
 
 
 def _node_of(holder: str) -> str:
@@ -181,7 +181,7 @@ def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
             "no later leader tried it again"
         )
     seen = f" (done under {accepted.token}, tried again under {operation.token})" if operation and accepted else ""
-    return Finding(f"{name} was tried again and recognised as done already{seen}", problems)
+    return Finding(f"{name} was retried and recognised as a duplicate{seen}", problems)
 
 
 def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
@@ -193,7 +193,7 @@ def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]
     problems = []
     if accepted is None or attempts < 2:
         problems.append(f"not shown: {name} has {attempts} attempt(s) in the log, and should have had a second one")
-    return Finding(f"{name} was lost with its leader and done by a later one (attempt {attempts})", problems)
+    return Finding(f"{name} was interrupted by a crash and executed by a later leader (attempt {attempts})", problems)
 
 
 EXPECTATIONS: dict[str, Callable[[Evidence, OutboxMachine, dict[str, str]], Finding]] = {

@@ -64,7 +64,7 @@ def _folder(keep: Path | None, stack: ExitStack) -> Path:
         keep.mkdir(parents=True, exist_ok=True)
         if any(keep.iterdir()):
             raise ConfigurationError(
-                f"--keep: {keep} is not empty; nothing was started", next_step="name a folder that is not there yet"
+                f"--keep: {keep} is not empty; nothing was started", next_step="choose a new or empty folder"
             )
     except OSError as error:
         raise ConfigurationError(f"--keep: cannot use {keep}: {error.strerror or error}") from error
@@ -90,11 +90,11 @@ def _next_commands(scenario: str, folder: Path, kept: bool) -> list[tuple[str, s
         rows.append((f"sqlite3 {place}/{LEDGER_FILE} 'SELECT * FROM fencepost_refusals'", "what the ledger refused"))
         rows.append((f"fencepost node start --config {place}/n1.toml", "run a node of this cluster again"))
     else:
-        rows.append(("fencepost demo --keep demo", "the same, with the ledger and the logs left to look at"))
+        rows.append(("fencepost demo --keep demo", "run it again and keep the ledger and logs"))
     if scenario == "stale-leader":
         rows.append(("fencepost demo --scenario crash-loop", "kill -9 before, after and around a payment"))
     else:
-        rows.append(("fencepost demo", "a leader that freezes, and wakes when it leads no more"))
-    rows.append(("fencepost explain STALE_LEADER", "what the ledger said to the old leader, and why"))
-    rows.append(("fencepost cluster init --help", "a cluster of your own"))
+        rows.append(("fencepost demo", "a leader that freezes, and wakes up deposed"))
+    rows.append(("fencepost explain STALE_LEADER", "why the ledger refuses a deposed leader"))
+    rows.append(("fencepost cluster init --help", "create your own cluster"))
     return rows

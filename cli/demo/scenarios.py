@@ -15,11 +15,11 @@ WARM_UP = 40
 CATCH_TRIES = 5
 
 STAGES = {
-    "detect": "until a node had heard no leader for its election timeout",
+    "detect": "until an election timeout expired",
     "elect": "until a majority had voted",
-    "catch-up": "until everything committed before was applied here too",
-    "fence": "until the ledger had the new token, so that the old one is worth nothing",
-    "reconcile": "until what the old leader left unfinished was taken over",
+    "catch-up": "until all committed entries were applied",
+    "fence": "until the ledger had stored the new token",
+    "reconcile": "until unfinished commands were taken over",
     "first-effect": "until the first payment was in the ledger",
 }
 
@@ -34,16 +34,16 @@ async def stale_leader(stage: Stage) -> None:
     )
     payment = await _freeze_in_payment(stage, leader)
     node, token = leader["node_id"], token_text(leader["resources"][RESOURCE]["token"])
-    tell.fact(f"{node} carries out {payment.operation_id} under token {token}, and is frozen before the ledger has it")
+    tell.fact(f"{node} executes {payment.operation_id} under token {token}, and is frozen before the ledger has it")
     stage.payments.note("late-write", operation_id=payment.operation_id, node=node)
 
     tell.act("Another node takes over")
-    tell.say(f"{node} still believes that it leads, and nobody can tell it otherwise. The others go on without it:")
+    tell.say(f"{node} still believes that it leads. The others continue without it:")
     successor = await stage.elected(besides=[node])
     done = await stage.reached("succeeded", successor["node_id"], payment)
     _tell_election(stage, successor)
     tell.fact(
-        f"{successor['node_id']} has carried out {payment.operation_id} (attempt {done['attempt']}), under token "
+        f"{successor['node_id']} has executed {payment.operation_id} (attempt {done['attempt']}), under token "
         f"{token_text(done['token'])}"
     )
     await stage.payments.answered_more(10)
@@ -67,7 +67,7 @@ async def stale_leader(stage: Stage) -> None:
             f"{refusal.stored_holder.partition('/')[0]}"
         )
     await _follows(stage, node)
-    tell.fact(f"{node} has heard of the later term, and follows")
+    tell.fact(f"{node} sees the higher term and becomes a follower")
     await stage.payments.answered_more(10)
     await stage.finish()
 
@@ -76,14 +76,14 @@ async def crash_loop(stage: Stage) -> None:
     tell = stage.narrator
     leader = await _opening(stage)
     tell.act("kill -9 before the effect")
-    tell.say("The leader dies while it carries out a payment that is not in the ledger yet.")
+    tell.say("The leader dies while it executes a payment that is not in the ledger yet.")
     payment = await _freeze_in_payment(stage, leader)
     stage.kill(leader["node_id"])
     tell.fact(f"{leader['node_id']} is killed; the ledger does not have {payment.operation_id}")
     stage.payments.note("tried-again", operation_id=payment.operation_id)
-    leader = await _replaced(stage, leader, payment, "carried out now, for the first time")
+    leader = await _replaced(stage, leader, payment, "executed now, for the first time")
 
-    tell.act("kill -9 after the effect, before anybody could hear of it")
+    tell.act("kill -9 after the effect, before its outcome is committed")
     tell.say(
         "The hard case: the payment is in the ledger, but its outcome is not committed. To force this, the followers "
         "are frozen until the leader has been killed."
@@ -95,9 +95,9 @@ async def crash_loop(stage: Stage) -> None:
     await _in_ledger(stage, payment)
     stage.kill(leader["node_id"])
     stage.thaw(*followers)
-    tell.fact(f"{leader['node_id']} is killed; the ledger has {payment.operation_id}, and no log knows")
+    tell.fact(f"{leader['node_id']} is killed; the ledger has {payment.operation_id}, but no outcome is committed")
     stage.payments.note("recognised", operation_id=payment.operation_id)
-    leader = await _replaced(stage, leader, payment, "tried again; the ledger knows it and answers as before")
+    leader = await _replaced(stage, leader, payment, "retried; the ledger returns its stored result")
 
     tell.act("kill -9 at any moment")
     await stage.payments.answered_more(random.Random(stage.seed).randint(5, 40))
@@ -153,7 +153,7 @@ async def rolling(stage: Stage) -> None:
         await stage.payments.answered_more(5)
         role = "the leader" if node == leader["node_id"] else "a follower"
         tell.fact(
-            f"{node}, {role}: ended with {codes[node]}, is back and has caught up; longest time without an answer "
+            f"{node}, {role}: exited with {codes[node]}, is back and has caught up; longest time without an answer "
             f"{stage.payments.longest_gap_s:.2f} s"
         )
     await stage.finish()
@@ -184,21 +184,21 @@ async def _opening(stage: Stage) -> Status:
     if gone := [node for node in stage.cluster.nodes if node not in stage.cluster.running()]:
         # The others would go on without it, and what is shown next might need it.
         raise CheckFailed(
-            f"{', '.join(gone)} has ended by itself: {stage.cluster.last_line(gone[0])}", next_step="run it again"
+            f"{', '.join(gone)} exited unexpectedly: {stage.cluster.last_line(gone[0])}", next_step="run it again"
         )
     tell.fact(
-        f"{status['node_id']} leads in term {status['term']}; it has shown the ledger its token "
-        f"{token_text(status['resources'][RESOURCE]['token'])}, and the ledger takes no lower one from now on"
+        f"{status['node_id']} leads in term {status['term']}; it claimed the ledger with token "
+        f"{token_text(status['resources'][RESOURCE]['token'])}, so lower tokens are now refused"
     )
     stage.payments.measure_anew()
     stage.payments.begin()
     await stage.payments.answered_more(WARM_UP)
-    tell.fact(f"{stage.payments.answered} payments are made and answered, and a client keeps submitting more")
+    tell.fact(f"{stage.payments.answered} payments have succeeded, and a client keeps submitting more")
     return status
 
 
 async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
-    """Freeze the leader while it carries out a payment. On a busy machine the moment can be missed."""
+    """Freeze the leader while it executes a payment. On a busy machine the moment can be missed."""
     node = leader["node_id"]
     for _ in range(CATCH_TRIES):
         payment = stage.payments.pay("pay_slowly")
@@ -209,7 +209,7 @@ async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
         stage.thaw(node)
     raise CheckFailed(
         f"{node} finished a payment of {THINK_S} s before it could be frozen, {CATCH_TRIES} times; nothing was shown",
-        next_step="run it again when this machine has less to do",
+        next_step="run it again when this machine is less busy",
     )
 
 
@@ -245,7 +245,7 @@ async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -
 
 def _tell_election(stage: Stage, status: Status) -> None:
     record = status["last_election"]
-    stage.narrator.fact(f"{status['node_id']} leads in term {record['token']['term']} and acts. What that took:")
+    stage.narrator.fact(f"{status['node_id']} leads in term {record['token']['term']}. The failover took:")
     stage.narrator.rows(
         [(row["stage"], f"{row['seconds']:.3f} s", STAGES.get(row["stage"], "")) for row in record["stages"]]
     )

@@ -23,7 +23,7 @@ COMMITTED = 5
 
 
 def outbox_entries() -> list[Entry]:
-    """A leader begins, claims the ledger, and carries out one of two commands."""
+    """A leader begins, claims the ledger, and executes one of two commands."""
     rows = [
         (EntryKind.NO_OP, b""),
         (EntryKind.OUTBOX, encode(Activation("ledger", TOKEN, "n1/a/1", "fenced"))),

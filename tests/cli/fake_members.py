@@ -67,9 +67,9 @@ class FakeMembers:
         if verb == "add" and node in self.configuration.members:
             raise ChangeRefused(f"{node} is a member of this cluster already", next_step="fencepost member list")
         if verb == "add" and node in self.configuration.retired:
-            raise ChangeRefused(f"{node} was removed, and ids are not used again", next_step="give it a new id")
+            raise ChangeRefused(f"{node} was removed, and ids cannot be reused", next_step="give it a new id")
         if verb != "add" and node not in self.configuration.members:
-            raise ChangeRefused(f"{node} is no member of this cluster", next_step="fencepost member list")
+            raise ChangeRefused(f"{node} is not a member of this cluster", next_step="fencepost member list")
         changes = {
             "add": [Change(ChangeKind.ADD_LEARNER, node, parameters.get("address", ""))],
             "promote": [Change(ChangeKind.ADD_VOTER, node)],

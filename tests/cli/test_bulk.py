@@ -233,7 +233,7 @@ def test_a_resume_file_that_is_something_else_is_left_alone(cluster: FakeCluster
             "submit", "l", "e", "--bulk", source, "--resume-file", f"{tmp_path}/other", "--endpoints", cluster.endpoints
         )
         assert result.exit_code == 2
-        assert "is no resume file of this version; nothing was sent" in result.stderr
+        assert "is not a resume file of this version; nothing was sent" in result.stderr
         assert (tmp_path / "other").read_text() == text
     assert cluster.received == []
 

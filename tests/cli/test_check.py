@@ -80,7 +80,7 @@ def test_whether_a_node_can_be_spared(cluster: FakeCluster) -> None:
     # What is away already is not needed.
     assert rows(cluster, "quorum-critical", "n1")[0] == 0
     result = run("check", "quorum-critical", "n9", "--endpoints", cluster.endpoints)
-    assert (result.exit_code, "n9 is no member" in result.stderr) == (7, True)
+    assert (result.exit_code, "n9 is not a member" in result.stderr) == (7, True)
 
 
 def test_while_members_change_a_node_may_be_needed_by_the_old_ones_alone(cluster: FakeCluster) -> None:
@@ -96,8 +96,8 @@ def test_while_members_change_a_node_may_be_needed_by_the_old_ones_alone(cluster
     ("fence", "found"),
     [
         ({}, (True, "1.7, held by n2/i/1")),
-        ({"token": {"incarnation": "1", "term": "6"}}, (False, "stands at 1.6, but the leader's token is 1.7")),
-        ({"token": {"incarnation": "2", "term": "1"}}, (False, "stands at 2.1, but the leader's token is 1.7")),
+        ({"token": {"incarnation": "1", "term": "6"}}, (False, "is 1.6, but the leader's token is 1.7")),
+        ({"token": {"incarnation": "2", "term": "1"}}, (False, "is 2.1, but the leader's token is 1.7")),
         ({"token": None, "holder": ""}, (False, "never claimed")),
         ({"token": None, "holder": "", "error": "disk gone"}, (False, "disk gone")),
         ({"token": TOKEN, "error": "disk gone"}, (False, "disk gone")),

@@ -85,8 +85,8 @@ def test_cluster_init_writes_what_node_start_reads(tmp_path: Path, monkeypatch: 
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        (GOOD, "holds 'cluster', 'node', 'peers' beside 'resources'"),
-        ("path = 'x.db'\n", "holds 'path' beside 'resources'"),
+        (GOOD, "holds 'cluster', 'node', 'peers' besides 'resources'"),
+        ("path = 'x.db'\n", "holds 'path' besides 'resources'"),
         ("[resources.x\n", "is not TOML"),
     ],
 )
@@ -118,6 +118,7 @@ def test_cluster_init_names_each_bad_node(tmp_path: Path) -> None:
         "(empty): write ID=HOST:PORT",
         "n4=h:65500: port '65600' of \"h:65600\" is not a number from 1 to 65535",
         "fencepost=h:1: the id would name the client file",
+        "see: fencepost explain USAGE",
     ]
     assert not (tmp_path / "c").exists()
 

@@ -44,8 +44,8 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Discard("a", "refunded"), "discard a: refunded"),
     (Expiry("ledger", TOKEN, [4, 5]), "deadline of ledger: 4, 5"),
     (Tick(), "tick: something waited for this time"),
-    (Retention(3_600_000_000_000, 1000), "retention: 1h or 1,000 that have ended"),
-    (Retention(), "retention: for ever"),
+    (Retention(3_600_000_000_000, 1000), "retention: 1h or 1,000 finished commands"),
+    (Retention(), "retention: unlimited"),
 ]
 
 

@@ -49,7 +49,7 @@ def test_who_does_not_answer_is_named() -> None:
     with FakeCluster(down=("n3",)) as cluster:
         result = run("cluster", "events", "--endpoints", cluster.endpoints)
         assert result.exit_code == 0
-        assert f"warning: {cluster.addresses['n3']} does not answer; what happened there is missing" in result.stderr
+        assert f"warning: {cluster.addresses['n3']} does not answer; its events are missing" in result.stderr
     assert run("cluster", "events", "--endpoints", unused_address()).exit_code == 3
 
 

@@ -61,7 +61,7 @@ def test_lines_that_are_arrays_stay_lines(tmp_path):
         (b"PK\x03\x04\n\n1\n2", 0, "ZIP"),
         (b'[{"id": 1},', 1, "truncated"),
         (b'[{"id": 1}, {id: 2}, {"id": 3}]', 1, "the rest was not read"),
-        (gzip.compress(b'{"id": 1}\n', mtime=0)[:-4], 1, "cannot be read to its end"),
+        (gzip.compress(b'{"id": 1}\n', mtime=0)[:-4], 1, "cannot be read completely"),
     ],
 )
 def test_a_problem_with_the_file_is_reported_once(tmp_path, data, good, message):

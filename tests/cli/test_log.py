@@ -142,7 +142,7 @@ def test_an_entry_that_is_not_known_to_be_committed_says_so(folder: Path) -> Non
         ),
         (EntryKind.OUTBOX, b"\x07\x01", "unknown: outbox entry of format 7 and type 1, which this version does not"),
         (EntryKind.CONFIGURATION, b"witnesses n9", "unknown: a configuration in the log that this version cannot"),
-        (77, b"", "unknown: entries of kind 77 are of a newer version"),
+        (77, b"", "unknown: entries of kind 77 need a newer version"),
     ],
 )
 def test_every_kind_of_entry_is_shown_and_unknown_ones_are_no_error(

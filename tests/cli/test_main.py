@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ import fencepost.runtime.proxy.serving
 from fencepost.cli.app import FencepostCommand, FencepostGroup
 from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.main import fencepost as root
+from fencepost.cli.output import Renderer
 from fencepost.jepsen.crashes.real import live_on
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import FencepostError
@@ -77,13 +79,14 @@ def examples_of(path: tuple[str, ...]) -> list[str]:
 
 
 @pytest.fixture
-def scratch(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> Path:
+def scratch(path, tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A folder in which the examples find what they name."""
     endpoints = json.dumps(cluster.endpoints.split(","))
     (tmp_path / "fencepost.toml").write_text(f'[client]\nendpoints = {endpoints}\ncluster_id = "{CLUSTER}"\n')
     (tmp_path / "n1.toml").write_text(GOOD + LEDGER)
-    with (tmp_path / "cut-off.acks").open("w") as acks:
-        live_on(tmp_path / "cut-off", 7, 5, lambda line: print(line, file=acks), threaded=False)
+    if "debug" in path:
+        with (tmp_path / "cut-off.acks").open("w") as acks:
+            live_on(tmp_path / "cut-off", 7, 5, lambda line: print(line, file=acks), threaded=False)
     (tmp_path / "resources.toml").write_text(LEDGER)
     (tmp_path / "proxy.toml").write_text(
         '[proxy]\nlisten = "127.0.0.1:7301"\nupstream = "http://127.0.0.1:9"\nfence = "f.db"\ncluster = "shop"\n'
@@ -91,7 +94,8 @@ def scratch(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatc
     delivery = {"delivery": "d-1", "payload": {"repository": {"full_name": "a/b"}}}
     (tmp_path / "webhooks.jsonl").write_text(json.dumps(delivery) + "\n")
     read = {"process": 1, "op": "read", "key": "a", "out": None, "invoke": 1, "return": 2}
-    make_backup(tmp_path / "backup.snapshot", make_directory(tmp_path / "n1"))
+    if {"cluster", "log", "snapshot"} & set(path):
+        make_backup(tmp_path / "backup.snapshot", make_directory(tmp_path / "n1"))
     for history in ("history.jsonl", "ledger.jsonl"):
         (tmp_path / history).write_text(json.dumps(read) + "\n")
     monkeypatch.chdir(tmp_path)
@@ -100,7 +104,12 @@ def scratch(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatc
     return tmp_path
 
 
-@pytest.mark.parametrize("path", COMMANDS)
+SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
+
+
+@pytest.mark.parametrize(
+    "path", [each._replace(marks=[pytest.mark.endure]) if each.id in SIMULATING else each for each in COMMANDS]
+)
 def test_help_opens_with_two_examples_that_work(
     path: tuple[str, ...], scratch: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,7 +171,7 @@ def test_usage_errors() -> None:
         (("command", "lst"), "error USAGE: no command 'lst'; did you mean 'list'?; nothing was sent"),
         (("status", "--wach"), "error USAGE: No such option"),
         (("submit", "ledger"), "error USAGE: Missing argument 'EFFECT'; nothing was sent"),
-        (("status", "-o", "yaml"), "error CONFIG_INVALID: settings are wrong; nothing was sent"),
+        (("status", "-o", "yaml"), "error CONFIG_INVALID: invalid settings; nothing was sent"),
     ):
         result = run(*arguments)
         assert result.exit_code == 2
@@ -177,6 +186,7 @@ def test_errors_are_json_where_json_was_asked_for(flags: tuple[str, ...]) -> Non
         document = json.loads(result.stderr)
         assert (document["apiVersion"], document["kind"]) == ("fencepost/v1", "Error")
         assert document["error"]["exit_code"] == result.exit_code
+        assert document["error"].pop("explain") == f"fencepost explain {document['error']['code']}"
         assert set(document["error"]) == {"code", "message", "outcome", "tried", "next", "committed", "exit_code"}
     assert run("stauts", FENCEPOST_OUTPUT="json").stderr.startswith("{")
 
@@ -184,10 +194,16 @@ def test_errors_are_json_where_json_was_asked_for(flags: tuple[str, ...]) -> Non
 def test_the_error_is_printed_as_documented() -> None:
     address = unused_address()
     result = run("submit", "ledger", "credit", "--endpoints", address, "--timeout", "200ms", "-q")
-    first, tried, following = result.stderr.splitlines()
+    first, tried, see, following = result.stderr.splitlines()
+    assert see == "  see: fencepost explain NO_ENDPOINT"
     assert re.fullmatch(r"error NO_ENDPOINT: .*nothing was committed; safe to retry", first)
     assert tried.startswith(f"  {address}  connection refused")
     assert following == "  1 of 1 endpoints do not answer. Start one:  fencepost node start --config FILE"
+
+
+def test_a_future_time_is_not_shown_as_past():
+    day_ns = 86_400 * 10**9
+    assert [Renderer().time(time.time_ns() + days * day_ns) for days in (-5, 5)] == ["5 d ago", "in 5 d"]
 
 
 def test_an_endpoint_that_was_not_typed_says_where_it_came_from() -> None:
@@ -284,7 +300,6 @@ def test_a_command_loads_only_what_it_needs() -> None:
 
 
 def test_the_proof_is_loaded_by_its_command_alone() -> None:
-    """It stands above the command line, and a node carries nothing of it."""
     script = (
         "import sys; from fencepost.cli.main import fencepost; "
         "[fencepost.main([*words.split(), '--help'], standalone_mode=False) for words in sys.argv[1:]]; "

@@ -62,7 +62,7 @@ def test_without_a_leader_the_list_has_to_be_asked_for_by_name() -> None:
 def test_a_joint_configuration_and_former_members_are_said(cluster: FakeCluster) -> None:
     cluster.members.configuration = Configuration(("n1", "n4"), ("n1", "n2", "n3"), retired=("n0",))
     lines = run(*at(cluster, "member", "list")).stdout.splitlines()
-    assert lines[-2:] == ["a change is under way: from n1 n2 n3 to n1 n4", "removed for good: n0"]
+    assert lines[-2:] == ["a change is in progress: from n1 n2 n3 to n1 n4", "removed permanently: n0"]
 
 
 # -- add and promote --------------------------------------------------------------------------------
@@ -141,7 +141,7 @@ def test_a_change_that_leads_nowhere_is_a_conflict(cluster: FakeCluster) -> None
     run(*at(cluster, "member", "remove", "n1", "--yes"))
     result = run(*at(cluster, "member", "add", "n1", "127.0.0.1:7001"))
     assert result.exit_code == 6
-    assert "error CHANGE_REFUSED: n1 was removed, and ids are not used again" in result.stderr
+    assert "error CHANGE_REFUSED: n1 was removed, and ids cannot be reused" in result.stderr
     assert "give it a new id" in result.stderr
     assert run(*at(cluster, "member", "remove", "n1", "--yes")).exit_code == 6
     assert run(*at(cluster, "member", "promote", "n9")).exit_code == 6
@@ -171,7 +171,7 @@ def test_at_a_terminal_it_asks(cluster: FakeCluster, typed: str, code: int, left
     os.close(ours)
     os.close(theirs)
     assert process.returncode == code, said
-    assert "warning: n1 is removed for good" in said
+    assert "warning: n1 is removed permanently" in said
     assert "Remove n1? [y/N]:" in said
     assert len(cluster.members.configuration.voters) == left
 
@@ -180,7 +180,7 @@ def test_a_leader_hands_over_before_it_goes(cluster: FakeCluster) -> None:
     result = run(*at(cluster, "member", "remove", "n2", "--yes"))
     assert result.exit_code == 0, result.stderr
     assert cluster.members.transfers == ["n1"]
-    assert "warning: n2 leads, and hands leadership over first" in result.stderr
+    assert "warning: n2 is the leader, and transfers leadership first" in result.stderr
     assert "n1 leads now, in term 8" in result.stderr
     assert result.stdout.splitlines()[-2:] == [
         "2 voters, a majority is 2: none may be lost", "stop the process of n2: it is no longer a member",
@@ -210,7 +210,7 @@ def said_of(node: str, *members: dict[str, Any], quiet: str = "") -> str:
 
 def test_what_a_removal_would_cost_is_said() -> None:
     three = [member("n1", leader=True), member("n2"), member("n3")]
-    assert "no failure can be survived then: 2 of 2 voters are needed" in said_of("n3", *three)
+    assert "no further failure can be tolerated: 2 of 2 voters are needed" in said_of("n3", *three)
     assert "NOTHING COULD BE COMMITTED: of the voters left, n1, n3, a majority of 2 is needed, and n3 does not" in (
         said_of("n2", *three, quiet="n3")
     )
@@ -220,7 +220,7 @@ def test_what_a_removal_would_cost_is_said() -> None:
     frozen = [member("n1", leader=True), member("n2", heard=60.0), member("n3")]
     assert "n2 does not answer" in said_of("n3", *frozen)
     four = [*[member(f"n{number}") for number in (2, 3, 4)], member("n1", leader=True)]
-    assert said_of("n4", *four) == "n4 is removed for good: no node is ever called n4 again"
+    assert said_of("n4", *four) == "n4 is removed permanently: its id cannot be reused"
     # A learner is in no majority.
     assert said_of("n4", *three, member("n4", "learner", heard=None)).count(";") == 0
 

@@ -32,9 +32,9 @@ def files(path: Path) -> dict[Path, bytes]:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("cluster", "recover", "--data-dir", "n1", "--yes"), "--unsafe has to be given; nothing was changed"),
+        (("cluster", "recover", "--data-dir", "n1", "--yes"), "--unsafe is required; nothing was changed"),
         (RECOVER, "has to be confirmed; nothing was changed"),
-        ((*RECOVER, "--nodes", "n2"), "--nodes is wrong"),
+        ((*RECOVER, "--nodes", "n2"), "--nodes is invalid"),
     ],
 )
 def test_nothing_is_done_unasked(folder: Path, arguments: tuple[str, ...], says: str) -> None:
@@ -51,9 +51,9 @@ def test_a_dry_run_says_what_may_be_lost_and_changes_nothing(folder: Path) -> No
     assert (body["dry_run"], body["previous_incarnation"], body["incarnation"]) == (True, 1, 2)
     assert (body["commit_index"], body["last_index"], body["last_term"]) == (5, 6, 3)
     said = " ".join(body["warnings"])
-    assert "what only n2, n3 had, everything after index 6 is lost, including acknowledged commands" in said
+    assert "everything after index 6 is lost, including acknowledged commands held only by n2, n3" in said
     assert "entry 6 was not known to be committed on n1 and will be" in said
-    assert "nodes of incarnation 1 are refused for good" in said
+    assert "nodes of incarnation 1 are refused permanently" in said
     assert files(folder / "n1") == before
 
 

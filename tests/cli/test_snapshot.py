@@ -82,7 +82,7 @@ def test_a_stopped_node_is_read_up_to_what_it_knew_to_be_committed(folder: Path)
     before = {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()}
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1")
     assert result.exit_code == 0
-    assert "goes on to index 6; everything after index 5 was not known to be committed" in result.stderr
+    assert "continues to index 6; everything after index 5 was not known to be committed" in result.stderr
     assert contents(folder / "a.snapshot") == b"".join(contents_of_entries())
     assert {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()} == before
 
@@ -114,7 +114,7 @@ def test_inspect_shows_whose_it_is_and_what_is_in_it(backup: Path) -> None:
 
 def test_a_snapshot_without_commands_says_so(folder: Path) -> None:
     make_backup(folder / "b.snapshot", make_directory(folder / "n1", outbox_entries()[:1], commit_index=1))
-    assert "no commands are in it" in run("snapshot", "inspect", "b.snapshot").stdout
+    assert "it contains no commands" in run("snapshot", "inspect", "b.snapshot").stdout
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_the_incarnation_may_be_given_and_never_falls(backup: Path, folder: Path
 
 def test_a_node_that_is_no_member_is_refused(backup: Path, folder: Path) -> None:
     result = run("snapshot", "restore", "b.snapshot", "new", "--node", "n7")
-    assert (result.exit_code, "n7 is none of the nodes of the restored cluster, n1, n2, n3" in result.stderr) == (
+    assert (result.exit_code, "n7 is not a member of the restored cluster, n1, n2, n3" in result.stderr) == (
         2,
         True,
     )

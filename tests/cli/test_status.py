@@ -120,7 +120,7 @@ def test_while_a_change_of_members_is_under_way_both_majorities_have_to_name_the
     assert confirmed("n2", "n4")
     body = summarise({"n1:1": node("n1", "leader", 5, "n1", **joint)})
     assert body["members"]["joint"] is True
-    assert member_lines(body["members"]) == ["a change of members is under way: from n1 n2 n3 to n1 n4 n5"]
+    assert member_lines(body["members"]) == ["a membership change is in progress: from n1 n2 n3 to n1 n4 n5"]
 
 
 def test_what_a_node_is_beside_its_role() -> None:
@@ -191,9 +191,9 @@ def test_what_is_remembered_is_that_of_whoever_has_applied_most() -> None:
 @pytest.mark.parametrize(
     ("retention", "said"),
     [
-        ({}, "for ever"),
+        ({}, "unlimited"),
         ({"retention_ns": 30 * 86_400_000_000_000}, "30d"),
-        ({"retention_ns": 90_000_000_000, "retention_count": 1_000_000}, "90s or 1,000,000 that have ended"),
+        ({"retention_ns": 90_000_000_000, "retention_count": 1_000_000}, "90s or 1,000,000 finished commands"),
     ],
 )
 def test_what_is_remembered_stands_in_a_line(
@@ -212,7 +212,7 @@ def test_nodes_that_want_to_remember_for_different_times_are_a_warning() -> None
     assert summarise(alike)["warnings"] == []
     body = summarise({**alike, "n3:1": wants("n3", 0, 0)})
     assert body["warnings"] == [
-        "the nodes' [outbox] retention differs, and the leader's counts: n1, n2 1m or 5 that have ended; n3 for ever"
+        "the nodes' [outbox] retention differs, and the leader's applies: n1, n2 1m or 5 finished commands; n3 unlimited"
     ]
 
 
@@ -224,7 +224,7 @@ def test_nodes_that_wait_for_different_times_are_a_warning_s49() -> None:
     assert summarise({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 1000)})["warnings"] == []
     body = summarise({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 500)})
     assert body["warnings"] == [
-        "the nodes' [raft] times differ, and a leader may trust itself for longer than others wait: "
+        "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout: "
         "n1 1s with heartbeats of 100ms; n2 500ms with heartbeats of 100ms"
     ]
 

@@ -119,9 +119,9 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(runs: dict[str, R
     ("scenario", "shown"),
     [
         ("stale-leader", "late write of"),
-        ("crash-loop", "tried again and recognised as done already"),
+        ("crash-loop", "retried and recognised as a duplicate"),
         ("partition", "the majority continued without the leader that was cut off"),
-        ("rolling", "times a node was asked to stop, and it ended by itself with 0"),
+        ("rolling", "graceful shutdowns, each with exit code 0"),
     ],
 )
 async def test_every_scenario_with_three_and_five_nodes_s47_s50_s58(
@@ -208,7 +208,7 @@ def test_a_payment_twice_in_the_ledger(evidence: Evidence) -> None:
 
 def test_a_payment_nobody_submitted(evidence: Evidence) -> None:
     foreign = evidence.entries[0]._replace(payment="pay-9999")
-    assert "'pay-9999' stands in the ledger and was never submitted" in _wrong(
+    assert "'pay-9999' is in the ledger but was never submitted" in _wrong(
         replace(evidence, entries=[*evidence.entries, foreign])
     )
 
@@ -246,13 +246,13 @@ def test_an_unrecorded_refusal(evidence: Evidence) -> None:
 
 
 def test_a_refusal_that_the_node_never_heard_of(evidence: Evidence) -> None:
-    assert "never wrote down" in _wrong(replace(evidence, node_logs={node: [] for node in NODES}))
+    assert "never logged" in _wrong(replace(evidence, node_logs={node: [] for node in NODES}))
 
 
 def test_a_client_that_heard_nothing(evidence: Evidence) -> None:
     name = evidence.submitted[0].operation_id
     answers = {key: state for key, state in evidence.answers.items() if key != name}
-    assert f"{name}: its client heard no answer" in _wrong(replace(evidence, answers=answers))
+    assert f"{name}: its client received no answer" in _wrong(replace(evidence, answers=answers))
 
 
 def test_logs_that_disagree(evidence: Evidence) -> None:

@@ -40,7 +40,7 @@ class Told:
         if found.commit_index != self.commit_index:
             return f"commit index {found.commit_index}, not {self.commit_index}"
         if not self.base_index <= previous <= max(self.base_index, self.compact_to):
-            return f"it begins behind {previous}; reset to {self.base_index}, compacted up to {self.compact_to}"
+            return f"it starts after {previous}; reset to {self.base_index}, compacted up to {self.compact_to}"
         if found.previous_term != self.term_at(previous):
             return f"term {found.previous_term} at {previous}, not {self.term_at(previous)}"
         if tuple(found.entries) != self.entries[previous - self.base_index :]:

@@ -78,7 +78,7 @@ class MemorySnapshotStore:
 
     def _find(self, snapshot: Snapshot) -> bytes:
         if snapshot not in self.published:
-            raise NotFound(f"the snapshot of index {snapshot.last_index} is not kept any more")
+            raise NotFound(f"the snapshot of index {snapshot.last_index} has been deleted")
         return self.published[snapshot]
 
     def _verify(self, snapshot: Snapshot, contents: bytes) -> None:

@@ -115,7 +115,7 @@ def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
     log.wait(log.write(entries(3, 6, term=2), truncate_from=3, hard_state=HardState(2, "")))
     assert log.store.status().segment == crossed
     log.wait(log.write(commit_index=5, compact_to=5))
-    # Entry 5 was in segment 3 once, and segment 4 begins behind it. But then it was replaced: the log has
+    # Entry 5 was in segment 3 once, and segment 4 starts after it. But then it was replaced: the log has
     # to be read from segment 2, where entry 2 is the last before it.
     assert log.store.status().first_segment == 2
     log.wait(log.write(entries(7, 9, term=2, size=300), commit_index=9))
@@ -127,7 +127,7 @@ def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
 
 
 def test_the_term_behind_a_bare_truncation_is_known() -> None:
-    """A segment that begins behind it says so in its header."""
+    """A segment that starts after it says so in its header."""
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 2, term=1), hard_state=HardState(3, "")))
@@ -301,7 +301,7 @@ def test_s10_a_trimmed_log_that_does_not_know_why_is_refused() -> None:
     assert header.state is not None
     state = header.state._replace(commit_index=3)
     disk.poke(path, segments.encode_segment_header(header._replace(state=state)))
-    with pytest.raises(StorageCorrupt, match="it begins behind index 8, with 3 the last known committed"):
+    with pytest.raises(StorageCorrupt, match="it starts after index 8, with 3 the last known committed"):
         read_log(ROOT, disk)
 
 

@@ -135,7 +135,7 @@ def test_s14_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it
         if "recovering" in left.list_directory(ROOT):
             seen.add("unfinished")
             assert not acknowledged, what
-            with pytest.raises(DirectoryUnfinished, match="was cut short"):
+            with pytest.raises(DirectoryUnfinished, match="was interrupted"):
                 open_directory(left)
             assert look(ROOT, left).resumed
             force(left)

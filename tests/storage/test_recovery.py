@@ -72,9 +72,9 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
         ([write(hard_state=(2, "n1")), write(hard_state=(2, "n2"))], "the vote of term 2 changes from 'n1' to 'n2'"),
         ([write(hard_state=(2, "n1")), write(hard_state=(2, ""))], "the vote of term 2 changes from 'n1' to ''"),
         ([write(hard_state=(-1, ""))], "unknown shape"),
-        ([write(hard_state=(1, b"n1"))], "a vote that is not text"),  # type: ignore[arg-type]
-        ([write([Entry(1, 1, 2, 3, "text")])], "an entry of unknown shape"),  # type: ignore[arg-type]
-        ([write([Entry(1, 1.0, 2, 3, b"")])], "an entry of unknown shape"),  # type: ignore[arg-type]
+        ([write(hard_state=(1, b"n1"))], "a vote that is not a string"),  # type: ignore[arg-type]
+        ([write([Entry(1, 1, 2, 3, "text")])], "a malformed entry"),  # type: ignore[arg-type]
+        ([write([Entry(1, 1.0, 2, 3, b"")])], "a malformed entry"),  # type: ignore[arg-type]
         ([write([(1, 1)])], "unknown shape"),  # type: ignore[list-item]
         ([write([7])], "unknown shape"),  # type: ignore[list-item]
         ([(1, 2)], "unknown shape"),
@@ -87,7 +87,7 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
         ([write(reset=(5, -1))], "unknown shape"),
         ([write(reset=(5,))], "unknown shape"),
         ([write(reset=())], "unknown shape"),
-        ([write(entries(1, 3), commit_index=2, compact_to=3)], "up to 3 were given up, and committed up to 2"),
+        ([write(entries(1, 3), commit_index=2, compact_to=3)], "up to 3 were compacted, but the commit index is 2"),
         ([write(compact_to=-1)], "unknown shape"),
         ([write(commit_index=True)], "unknown shape"),
         ([{"a": 1}], "unknown shape"),
@@ -117,7 +117,7 @@ def test_a_replay_that_begins_behind_other_entries_counts_from_there() -> None:
     assert found.start_state() == HardState(5, "")
     behind = Replay(LogState(HardState(3, "n2"), 10, 2, 8), number=4)
     body = msgpack.packb([write(truncate_from=10)])
-    with pytest.raises(StorageCorrupt, match="deletes from index 10 and the log begins behind 10"):
+    with pytest.raises(StorageCorrupt, match="deletes from index 10 and the log starts after 10"):
         behind.apply(PATH, Record(0, RecordType.WRITES, body, 1))
 
 

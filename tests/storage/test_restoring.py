@@ -183,7 +183,7 @@ def test_which_members_a_restored_cluster_has() -> None:
     joint = Configuration(("n1", "n2", "n4"), outgoing=("n1", "n2", "n3"), learners_next=("n3",), retired=("n0",))
     assert restored_configuration(joint, None) == Configuration(("n1", "n2", "n4"), learners=("n3",), retired=("n0",))
     assert restored_configuration(VOTERS, None) == VOTERS
-    with pytest.raises(ConfigurationError, match="n0 was removed from the cluster for good"):
+    with pytest.raises(ConfigurationError, match="n0 was removed from the cluster permanently"):
         restored_configuration(joint, {"n0": "h:1"})
     with pytest.raises(ConfigurationError, match="n9 is none of the nodes"):
         restore(saved(), node_id="n9")
@@ -227,7 +227,7 @@ def test_s14_s56_a_restore_may_be_cut_anywhere_and_is_completed_by_another() -> 
             assert not acknowledged, what
             if "identity.restoring" in names:
                 seen.add("unfinished")
-                with pytest.raises(DirectoryUnfinished, match="was cut short"):
+                with pytest.raises(DirectoryUnfinished, match="was interrupted"):
                     start(left)
             restore(left)
         directory, newest, _ = start(left)

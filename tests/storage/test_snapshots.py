@@ -259,7 +259,7 @@ def test_damage_of_an_older_one_is_no_hindrance() -> None:
 def test_a_snapshot_under_another_name_or_in_another_directory_is_refused() -> None:
     disk = with_snapshots(10)
     disk.rename(FOLDER / snapshot_name(label(10)), FOLDER / snapshot_name(label(11)))
-    with pytest.raises(StorageCorrupt, match=r"it is of index 10, term 1 under the name of another"):
+    with pytest.raises(StorageCorrupt, match=r"it is of index 10, term 1 but has another file name"):
         open_store(disk)
     for owner, refused in ((Owner(b"x" * 16, 1), True), (Owner(own_instance(disk), 2), True), (own(disk), False)):
         made = label_of(CONTENTS, 11)
@@ -376,10 +376,10 @@ def test_names_are_compared_as_numbers() -> None:
     ("newest", "begins", "complaint"),
     [
         (None, (0, 0), ""),
-        (None, (10, 1), "begins behind index 10, and the newest snapshot ends at 0"),
-        (label(9, 1), (10, 1), "begins behind index 10, and the newest snapshot ends at 9"),
+        (None, (10, 1), "starts after index 10, and the newest snapshot ends at 0"),
+        (label(9, 1), (10, 1), "starts after index 10, and the newest snapshot ends at 9"),
         (label(10, 1), (10, 1), ""),
-        (label(10, 2), (10, 1), "begins behind index 10, which has term 1 for the log and 2 for the snapshot"),
+        (label(10, 2), (10, 1), "starts after index 10, which has term 1 for the log and 2 for the snapshot"),
         (label(12, 2), (10, 1), ""),
         (label(12, 2), (0, 0), ""),
     ],

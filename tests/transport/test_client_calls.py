@@ -97,7 +97,7 @@ async def test_a_lost_call_that_changes_something_is_unknown() -> None:
     ):
         await client.call("m", {})
         proxy.reset_on_reply = True
-        with pytest.raises(OutcomeUnknown, match="may have been carried out"):
+        with pytest.raises(OutcomeUnknown, match="may have been executed"):
             await client.call("transfer", {}, idempotent=False)
         assert two.calls == []
 
@@ -165,7 +165,7 @@ async def test_what_was_never_sent_was_certainly_not_carried_out() -> None:
         assert {method for method, _ in node.calls} == {"status"}
         node.role = "leader"
         node.silent_about.add("m")
-        with pytest.raises(OutcomeUnknown, match="may have been carried out"):
+        with pytest.raises(OutcomeUnknown, match="may have been executed"):
             await client.call("m", {}, leader=True, idempotent=False, timeout_s=0.3)
 
 

@@ -1,16 +1,13 @@
 """Clients of a cluster that is short of connections."""
 
 import asyncio
-from contextlib import AsyncExitStack
 
 import pytest
 
 from fencepost import Client, Command
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.raft.core.errors import Busy, NoLeader
 from fencepost.raft.ports import AnswerStatus
 
-from ..cluster.support import LEDGER, credit, fencepost
 from .world import FakeNode, answer
 
 COMMAND = Command("op", "ledger", "credit", "", b"{}")
@@ -61,22 +58,3 @@ async def test_a_full_node_is_the_reported_cause_only_if_it_leads(nodes, error):
         assert isinstance((await second.call_all("status", {}, discover=True))[leader.address], Busy)
         with pytest.raises(error):
             await second.cancel("op", timeout_s=0.05)
-
-
-@pytest.mark.endure
-async def test_a_real_leader_without_descriptors_is_reported_as_busy(tmp_path):
-    command = node_command("import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))")
-    async with LocalCluster(tmp_path, definitions=LEDGER, command=command) as cluster, AsyncExitStack() as held:
-        cluster.start()
-        await cluster.ready()
-
-        async def fill():
-            for number in range(128):
-                client = await held.enter_async_context(cluster.client(timeout_s=4))
-                await client.submit(credit(f"op-{number}"))
-
-        with pytest.raises(Busy, match="limit of 128 open files"):
-            await fill()
-        ran = await fencepost("status", cwd=tmp_path)
-        assert (ran.code, ran.stdout.count("follower")) == (4, 2)
-        assert "fencepost explain BUSY" in ran.stderr

@@ -149,4 +149,4 @@ async def test_a_frame_that_is_never_finished_ends_the_connection() -> None:
         connection.data_received(frame[at : at + 1])
         connection.sweep()
     assert transport.aborted
-    assert connection.why == "a frame was begun and not finished"
+    assert connection.why == "timed out in the middle of a frame"

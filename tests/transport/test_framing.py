@@ -130,8 +130,8 @@ def test_what_is_held_is_bounded_by_the_limit() -> None:
         (b"GET / HTTP/1.1\r\n\r\n", "looks like HTTP"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "looks like HTTP"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", "looks like a TLS hello"),
-        (b"\xff\xff\xff\xff", "not a frame of fencepost"),
-        (b"\x00" * 16, "not a frame of fencepost"),
+        (b"\xff\xff\xff\xff", "not a fencepost frame"),
+        (b"\x00" * 16, "not a fencepost frame"),
     ],
 )
 def test_strangers_are_refused_with_a_guess(stranger: bytes, says: str) -> None:

@@ -210,7 +210,10 @@ async def test_idle_connections_cannot_keep_a_probe_out() -> None:
             await gone(writer)
 
 
-@pytest.mark.parametrize(("host", "exposed"), [("127.0.0.1", False), ("0.0.0.0", True), ("127.0.0.9", False)])
+@pytest.mark.parametrize(
+    ("host", "exposed"),
+    [("127.0.0.1", False), pytest.param("0.0.0.0", True, marks=pytest.mark.endure), ("127.0.0.9", False)],
+)
 async def test_it_knows_whether_other_machines_reach_it(request, host: str, exposed: bool) -> None:
     if exposed and not in_own_network(request):
         return
@@ -241,7 +244,7 @@ async def test_an_address_in_use_is_a_sentence_and_closing_does_not_wait_for_idl
     [
         (http_server._Connection._read, ", lingers=True", "", test_who_sends_too_much_hears_so_while_still_sending),
         (http_server._Connection._write, "self._arm(LINGER_S)", "pass", test_who_never_stops_sending_is_cut),
-        (http_server._Connection._write, "answer.status in (204, 304)", "False",
+        (http_server._encode, "answer.status in (204, 304)", "False",
          test_an_answer_without_content_has_no_length_and_no_character_breaks_it),
     ],
 )  # fmt: skip

@@ -39,7 +39,7 @@ async def test_a_client_leaves_the_former_incarnation_once_it_has_met_the_later_
         await client.call("status", {}, endpoint=new.address)
         await client.submit(command("after"))
         assert [len(node.submissions) for node in (old, new)] == [1, 1]
-        with pytest.raises(IncarnationMismatch, match="n1 is of incarnation 1 of cluster"):
+        with pytest.raises(IncarnationMismatch, match="n1 has incarnation 1 of cluster"):
             await client.call("status", {}, endpoint=old.address)
 
 

@@ -114,7 +114,7 @@ async def test_known_clients_are_not_pushed_out() -> None:
         late.send(HELLO)
         await late.until_closed()
         [refusal] = bodies(late.data)
-        assert (refusal.code, refusal.message) == ("BUSY", "too many connections: the client port takes 1")
+        assert (refusal.code, refusal.message) == ("BUSY", "too many connections: the client port allows 1")
         assert node.lines.names() == ["connection_limit_reached"]
         assert (await client.submit(command())).index == 1
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -133,7 +134,7 @@ async def test_what_is_no_address_is_a_peer_that_is_down(nodes: Nodes) -> None:
 
 
 def test_what_is_no_address_in_the_configuration_is_refused_at_once() -> None:
-    with pytest.raises(ConfigurationError, match="'nowhere' is no address"):
+    with pytest.raises(ConfigurationError, match="'nowhere' is not an address"):
         transport_of(local_node("n1"), "127.0.0.1:0", {"n2": "nowhere"})
 
 
@@ -406,6 +407,9 @@ async def test_a_peer_that_pings_and_does_not_read_is_closed() -> None:
         await raw.changes.until(lambda: raw.data)
         assert raw.transport is not None
         raw.transport.pause_reading()
+        transport._arrived["n2"]._transport.get_extra_info("socket").setsockopt(
+            socket.SOL_SOCKET, socket.SO_SNDBUF, 4096
+        )
         pings = codec.encode_ping(1) * 10_000
         async with asyncio.timeout(DEADLINE_S):
             while transport._arrived:

@@ -130,7 +130,7 @@ class Client:
         """Append ``data`` to the log as an entry of the embedder's own state machine.
 
         It has no id by which a second try would be recognised, so it is tried again only after a
-        definite "not executed"; else :class:`OutcomeUnknown` comes at once (scenario S32).
+        definite "not executed"; else :class:`OutcomeUnknown` comes at once.
         Raises :class:`CommandInvalid`, before anything is sent, for more than 1 MiB.
         """
         data = checked_proposal(data)
@@ -195,7 +195,7 @@ class Client:
         """Ask one node: ``endpoint`` if given, the leader if ``leader``, else the first that answers.
 
         Returns the body of its reply. Raises the node's own error, :class:`NoEndpoint`,
-        :class:`NoLeader`, or, for a call that is not ``idempotent`` and may have been carried out,
+        :class:`NoLeader`, or, for a call that is not ``idempotent`` and may have been executed,
         :class:`OutcomeUnknown`.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s

@@ -105,7 +105,7 @@ def _fill(source: Iterator[Command], state: _Window) -> None:
             state.exhausted = True
             return
         except Exception as error:
-            # The source is the caller's code: its error is his, but later than what it gave before.
+            # The source is the caller's code: its error is raised after the earlier results.
             state.source_error = error
             state.exhausted = True
             return

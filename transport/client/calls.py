@@ -46,13 +46,13 @@ async def _ask(engine: Engine, endpoint: Endpoint, method: str, parameters: dict
         if idempotent:
             raise
         raise OutcomeUnknown(
-            f"{method} may have been carried out: {error.message}",
+            f"{method} may have been executed: {error.message}",
             tried=[endpoint.line()],
             next_step="fencepost status",
         ) from error
     except asyncio.CancelledError:
         if not idempotent and not engine.closed:
-            endpoint.said = f"took {method} and did not answer in time"
+            endpoint.said = f"received {method} and did not answer in time"
         raise
 
 
@@ -64,7 +64,7 @@ def _out_of_time(method: str, timeout_s: float, tried: Sequence[str], idempotent
             next_step="fencepost status, or allow more time",
         )
     return OutcomeUnknown(
-        f"{method} may have been carried out: no answer within {timeout_s:g} s",
+        f"{method} may have been executed: no answer within {timeout_s:g} s",
         tried=tried,
         next_step="fencepost status",
     )
@@ -75,7 +75,7 @@ async def call_one(
 ) -> Any:
     endpoint = engine.endpoints.at(address)
     if endpoint is None:
-        raise ConfigurationError(f"{address!r} is no address", next_step="write it as host:port")
+        raise ConfigurationError(f"{address!r} is not an address", next_step="write it as host:port")
     try:
         async with asyncio.timeout(timeout_s):
             return await _ask(engine, endpoint, method, parameters, idempotent)

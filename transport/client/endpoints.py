@@ -26,7 +26,7 @@ class Endpoints:
         return iter(list(self._by_address.values()))
 
     def at(self, address: str) -> Endpoint | None:
-        """The endpoint of an address, learned if need be; None for what is no address."""
+        """The endpoint of an address, learned if need be; None for what is not an address."""
         endpoint = self._by_address.get(address)
         if endpoint is None and len(self._by_address) < ENDPOINTS_MAX:
             try:

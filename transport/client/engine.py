@@ -10,7 +10,7 @@ What may happen to a request (docs/lifecycle.md)::
     retry                   certainly not executed: asked again, with the same id
     unknown, or the link    a submission is asked again with the same id, and from now on only a
     was lost after sending  definite answer or OutcomeUnknown can end it; a proposal has no id to
-                            be recognised by, so it ends with OutcomeUnknown at once (scenario S32)
+                            be recognised by, so it ends with OutcomeUnknown at once
     late, and another node  a submission is sent there too, with the same id; a proposal waits
     leads
     deadline                OutcomeUnknown if it may have been executed, else what kept it
@@ -152,7 +152,7 @@ class Engine:
         for request in self._table.values():
             old = request.link
             if old is not None and old is not link and request.sweeps >= LATE_SWEEPS and not request.proposal:
-                self._maybe_executed(request, f"{old.endpoint.address} took it and no longer leads")
+                self._maybe_executed(request, f"{old.endpoint.address} received it and no longer leads")
         self._waiting.sort(key=lambda request: request.request_id)
 
     def refused_by_all(self, refusal: HandshakeRefused) -> None:
@@ -172,7 +172,7 @@ class Engine:
             for endpoint in list(self.endpoints):
                 left = endpoint.link
                 if left is not None and left.incarnation < welcome.incarnation:
-                    left.abort(f"it is of incarnation {left.incarnation}, others are of {welcome.incarnation}")
+                    left.abort(f"it has incarnation {left.incarnation}, others have {welcome.incarnation}")
 
     def link_lost(self, link: ClientLink) -> None:
         if self.closed or not self.search.lost(link):
@@ -228,7 +228,7 @@ class Engine:
             if answer.state == _IN_DOUBT:  # Nobody knows, and asking again would not change that.
                 self._fail(request, failure_of(request, self.endpoints.tried()))
                 return
-            # It leads no more, or is cut off from whoever does: asked again, it would join the running
+            # It is deposed or partitioned: asked again, it would join the running
             # command again and never hear its outcome.
             self.endpoints.move_on_from(link.endpoint)
             if request.proposal:

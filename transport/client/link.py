@@ -45,7 +45,7 @@ class LinkLost(TransportError):
 
 
 class LinkOwner(Protocol):
-    """Whoever uses links: told what arrives and when one is gone."""
+    """Receives the answers and events of links."""
 
     def answered(self, link: ClientLink, answers: list[Answer]) -> None: ...
 
@@ -54,7 +54,7 @@ class LinkOwner(Protocol):
     def link_drained(self, link: ClientLink) -> None: ...
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
-        """Judge the node that was reached. Raises :class:`HandshakeRefused`."""
+        """Check the node that was reached. Raises :class:`HandshakeRefused`."""
 
 
 class ClientLink(OutgoingConnection):

@@ -67,7 +67,7 @@ def failure_of(request: Request, tried: Sequence[str]) -> OutcomeUnknown:
     if request.why:
         why = request.why
     elif request.link is not None:
-        why = f"{request.link.endpoint.address} took it and has not answered within {request.timeout_s:g} s"
+        why = f"{request.link.endpoint.address} received it and has not answered within {request.timeout_s:g} s"
     else:
         why = "no definite answer"
     if request.proposal:
@@ -104,7 +104,7 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
         return no_endpoint(within, endpoints)
     if request.last_code == "BUSY":
         return Busy(
-            f"the cluster was too busy to take it {within}, so nothing was committed; safe to retry",
+            f"the cluster was too busy to accept it {within}, so nothing was committed; safe to retry",
             tried=tried,
             next_step="send less at once, or allow more time",
         )

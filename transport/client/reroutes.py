@@ -1,4 +1,4 @@
-"""What a change of leader costs whoever submits: the one stage of a failover that no node can see."""
+"""The pause that a client sees when the leader changes: the one stage of a failover that no node can see."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Reroutes:
         self._answered_ns = 0
 
     def answered(self, by: object, asked_ns: int, now_ns: int) -> None:
-        """``by`` has carried something out; ``asked_ns`` is when the first of it was asked for (monotonic)."""
+        """``by`` has executed requests; ``asked_ns`` is when the first of it was asked for (monotonic)."""
         if by != self._served_by:
             if self._served_by is not None:
                 self.last_s = max(now_ns - max(self._answered_ns, asked_ns), 0) / 1e9

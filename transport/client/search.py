@@ -38,7 +38,7 @@ _S = 1_000_000_000
 
 
 class SearchOwner(LinkOwner, Protocol):
-    """Whoever has requests to send."""
+    """The engine, as the search sees it."""
 
     closed: bool
 
