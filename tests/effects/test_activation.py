@@ -57,7 +57,7 @@ def test_s54_no_call_before_the_no_op_is_applied_and_the_claim_stands() -> None:
         others = [node for node in world.up() if node is not old]
         for node in others:
             node.resource.hang_claims = True
-            node.log_store.delay_s = 0.02
+            node.delay("log", 0.02)
         world.crash(old.name)
         new = world.leader()
         assert new in others
@@ -105,9 +105,9 @@ def test_s54_entries_before_the_no_op_alone_are_no_barrier() -> None:
         index = slow.raft.log.last_index
         assert slow.raft.commit_index < index
         old.loop.step_down("test")
-        slow.log_store.delay_s = 0.05
+        slow.delay("log", 0.05)
         world.advance(0.31)
-        slow.process.call_soon(slow.loop.campaign)
+        slow.process.loop.call_soon(slow.loop.campaign)
         claims = len(world.specs[0].store.claims)
         world.until(lambda: slow.leads and slow.applier.last_applied >= index)
         assert slow.applier.last_applied < slow.raft.term_start_index
@@ -369,7 +369,7 @@ def test_s49_drain_finishes_effects_before_leadership_ends() -> None:
         leader.resource.hold_before = True
         running = world.submit(leader, "a", "b", "c")
         world.until(lambda: len(leader.resource.held) == 3)
-        drain = leader.process.create_task(leader.effects.drain(5.0))
+        drain = leader.process.loop.create_task(leader.effects.drain(5.0))
         world.advance(0.05)
         assert activation(leader) == "draining"
         waiting = world.submit(leader, "d", wait=Wait.COMMITTED)
@@ -400,7 +400,7 @@ def test_s49_drain_is_bounded_and_leaves_the_rest_to_the_successor() -> None:
         leader.resource.hold_before = True
         world.submit(leader, "a")
         world.until(lambda: leader.resource.held)
-        drain = leader.process.create_task(leader.effects.drain(1.0))
+        drain = leader.process.loop.create_task(leader.effects.drain(1.0))
         world.until(drain.done, within_s=1.5)
         assert drain.result() is False
         leader.loop.stop()
@@ -416,7 +416,7 @@ def test_drain_of_a_follower_and_of_an_idle_leader_end_at_once() -> None:
     with World(seed=14) as world:
         leader = world.active_leader()
         follower = next(node for node in world.up() if node is not leader)
-        drains = [node.process.create_task(node.effects.drain(5.0)) for node in (leader, follower)]
+        drains = [node.process.loop.create_task(node.effects.drain(5.0)) for node in (leader, follower)]
         world.until(lambda: all(drain.done() for drain in drains), within_s=0.1)
         assert [drain.result() for drain in drains] == [True, True]
 
@@ -427,7 +427,7 @@ def test_drain_ends_when_leadership_is_lost() -> None:
         leader.resource.hold_before = True
         world.submit(leader, "a")
         world.until(lambda: leader.resource.held)
-        drain = leader.process.create_task(leader.effects.drain(50.0))
+        drain = leader.process.loop.create_task(leader.effects.drain(50.0))
         world.advance(0.05)
         world.isolate(leader.name)
         world.until(drain.done)
@@ -505,4 +505,4 @@ def test_nothing_of_an_old_tenure_outlives_it() -> None:
         world.advance(0.25)
         assert len(world.logged("resource not active")) == refused
         assert len(leader.resource.held) == claims
-        assert not [task for task in asyncio.all_tasks(world.loop) if "claim" in repr(task)]
+        assert not [task for task in asyncio.all_tasks(leader.effects_thread) if "claim" in repr(task)]

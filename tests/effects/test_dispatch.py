@@ -20,6 +20,11 @@ SECOND = 1_000_000_000
 NAMES = ("n1", "n2", "n3")
 
 
+def longest_backoffs(world: World) -> None:
+    for host in world.hosts.values():
+        host.between = lambda low, high, draw=host.between: high if high >= SECOND else draw(low, high)
+
+
 def script(faults: dict[str, list[Exception]]) -> dict[str, Callable[[Attempt], bytes]]:
     """An effect that raises what is written for an operation id, in order, and then succeeds."""
 
@@ -220,7 +225,7 @@ def test_s51_s53_attempts_and_backoff_survive_a_failover() -> None:
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")] * 99}
     policy = RetryPolicy(max_attempts=3, backoff_ns=4 * SECOND, backoff_max_ns=60 * SECOND)
     with World(ResourceSpec(effects=script(faults), policy=policy), seed=7) as world:
-        world.between = lambda low, high: high if high >= SECOND else world.random.randint(low, high)  # type: ignore[method-assign]
+        longest_backoffs(world)
         old = world.active_leader()
         world.submit(old, "p")
         world.until(lambda: old.operation("p").state is OperationState.RETRY_WAIT)
@@ -243,14 +248,14 @@ def test_s46_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> N
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")] * 2}
     policy = RetryPolicy(max_attempts=9, backoff_ns=SECOND, backoff_max_ns=SECOND)
     with World(ResourceSpec(effects=script(faults), policy=policy), seed=8) as world:
-        world.between = lambda low, high: high if high >= SECOND else world.random.randint(low, high)  # type: ignore[method-assign]
+        longest_backoffs(world)
         old = world.active_leader()
         world.submit(old, "p")
         world.until(lambda: old.operation("p").failures == 1)
-        first = world.loop.now_ns
+        first = world.now_ns
         old.clock.skew_ns = skew_h * 3600 * SECOND
         world.until(lambda: old.operation("p").failures == 2)
-        assert 0.9 * SECOND < world.loop.now_ns - first < 1.2 * SECOND
+        assert 0.9 * SECOND < world.now_ns - first < 1.2 * SECOND
         if skew_h < 0:
             for node in world.up():
                 node.clock.skew_ns = skew_h * 3600 * SECOND
@@ -312,6 +317,8 @@ def test_s52_same_order_with_a_failover_between() -> None:
         old = world.active_leader()
         world.submit(old, "a", "b", "c", "d", lane="k")
         world.until(lambda: "b" in old.machine.operations and old.operation("b").failures == 1)
+        world.advance(0.005)  # Long enough for "c" to overtake, and shorter than the backoff.
+        assert executed(world) == ["a"]
         world.crash(old.name)
         new = world.active_leader(other_than=old.name)
         world.until(lambda: new.operation("d").state is OperationState.SUCCEEDED)

@@ -98,7 +98,7 @@ def test_absence_does_not_count_for_an_attempt_of_the_very_leader_that_asks() ->
 
         async def overdue(token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
             leader.resource.execute = execute  # type: ignore[method-assign]
-            world.loop.call_later(1.0, world.loop.create_task, execute(token, holder, attempts))
+            world.outside.call_later(1.0, world.outside.create_task, execute(token, holder, attempts))
             raise ConnectionError("no answer")
 
         leader.resource.execute = overdue  # type: ignore[method-assign]

@@ -48,7 +48,7 @@ def slow_down(node: SimNode, resource: str, slow: Callable[[Attempt], bool]) -> 
 
 def healthy_s(world: World, leader: SimNode, resource: str) -> float:
     """Submit the healthy load, a few commands a millisecond over all lanes: seconds until all of it is done."""
-    began_ns = world.loop.now_ns
+    began_ns = world.now_ns
     requests = []
     for number in range(EACH):
         for lane in range(LANES):
@@ -58,7 +58,7 @@ def healthy_s(world: World, leader: SimNode, resource: str) -> float:
     world.until(lambda: world.answered(requests), within_s=60.0, what="the healthy load")
     assert {world.connection.only(request).state for request in requests} == {"succeeded"}
     world.check_store(next(spec for spec in world.specs if spec.name == resource))
-    return (world.loop.now_ns - began_ns) / SECOND
+    return (world.now_ns - began_ns) / SECOND
 
 
 # -- other resources ---------------------------------------------------------------------------------

@@ -52,9 +52,7 @@ def test_a_success_that_arrives_in_a_later_tenure_frees_the_lane_behind_it() -> 
         leader.resource.hold_after = True
         world.submit(leader, "a", lane="l")
         world.until(lambda: leader.resource.held)
-        leader.loop.step_down("test")
-        world.advance(0.31)
-        leader.process.call_soon(leader.loop.campaign)
+        world.reelect(leader)
         world.until(lambda: leader.leads and leader.operation("a").state is OperationState.IN_DOUBT, within_s=10.0)
         (behind,) = world.submit(leader, "b", lane="l")
         world.advance(1.0)
@@ -73,9 +71,7 @@ def test_a_success_of_a_dead_letter_frees_the_lane_that_nothing_waits_in_yet() -
         leader.resource.hold_after = True
         world.submit(leader, "a", lane="l")
         world.until(lambda: leader.resource.held)
-        leader.loop.step_down("test")
-        world.advance(0.31)
-        leader.process.call_soon(leader.loop.campaign)
+        world.reelect(leader)
         world.until(lambda: leader.leads and leader.operation("a").state is OperationState.IN_DOUBT, within_s=10.0)
         how: dict[str, Any] = {"id": "a", "as": "failed", "note": "not there"}
         world.reply(leader, "command.resolve", **how)

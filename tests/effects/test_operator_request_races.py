@@ -16,7 +16,7 @@ from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Guarantee, SubmitRequest, Wait
 
-from ..node.process import QueryableResource
+from ..node.gated_resource import QueryableResource
 from ..node.world import ResourceSpec, SimNode, World
 from .test_operator_requests import S, executed, failing
 
@@ -38,12 +38,12 @@ def test_a_dead_letter_that_is_redriven_beside_an_activation_is_tried_once(lane:
         world.crash(leader.name)
         new = world.leader(other_than=leader.name)
         world.until(lambda: new.resource.held)
-        world.blocked |= {(new.name, name) for name in world.disks if name != new.name}
+        world.cut([(new.name, name) for name in world.names if name != new.name])
         new.resource.hang_claims = False
         new.resource.release()
         world.call(new, "command.redrive", id="a")
         world.advance(0.1)
-        world.blocked.clear()
+        world.heal()
         world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
         world.advance(1)
         assert executed(world) == ["a"]
@@ -71,7 +71,7 @@ def test_a_deadline_that_passed_in_doubt_counts_when_the_doubt_ends(lane: str) -
         leader.resource.hold_before = True
         command = Command("a", "ledger", "credit", lane, b"{}", 0, leader.loop.cluster_time_ns() + S)
         request = SubmitRequest(7, int(Wait.COMMITTED), encode(command))
-        leader.process.call_soon(leader.service.submit, world.connection, [request])
+        leader.process.loop.call_soon(leader.service.submit, world.connection, [request])
         world.until(lambda: leader.resource.held)
         world.submit(leader, "b", lane=lane, wait=Wait.COMMITTED)
         world.settle_log()
@@ -193,7 +193,7 @@ def cancelled_while_its_resource_is_asked(
     """What a client hears that wants ``a`` cancelled, where something happens before its resource has answered."""
     resource = leader.resource
     assert isinstance(resource, QueryableResource)
-    gate: asyncio.Future[None] = world.loop.create_future()
+    gate: asyncio.Future[None] = leader.effects_thread.create_future()
     query = resource.query
 
     async def slow(attempt: Attempt) -> Answered:
@@ -219,9 +219,7 @@ def test_a_cancel_that_its_leader_lost_the_term_over_is_not_said_to_be_asked_for
         world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
 
         def leads_again() -> None:
-            leader.loop.step_down("test")
-            world.advance(0.31)
-            leader.process.call_soon(leader.loop.campaign)
+            world.reelect(leader)
             world.until(lambda: leader.leads and leader.effects.acting)
 
         assert isinstance(cancelled_while_its_resource_is_asked(world, leader, leads_again), NotLeader)

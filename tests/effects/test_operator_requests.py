@@ -41,7 +41,7 @@ def executed(world: World) -> list[str]:
 def timed(world: World, leader: SimNode, name: str, *, not_before_ns: int = 0, deadline_ns: int = 0) -> None:
     command = Command(name, "ledger", "credit", "", b"{}", not_before_ns, deadline_ns)
     request = SubmitRequest(7_000_000 + len(leader.machine.operations), Wait.COMMITTED, encode(command))
-    leader.process.call_soon(leader.service.submit, world.connection, [request])
+    leader.process.loop.call_soon(leader.service.submit, world.connection, [request])
     world.until(lambda: name in leader.machine.operations)
 
 
@@ -87,10 +87,10 @@ def cancelled_while_nothing_commits() -> None:
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
         others = [node.name for node in world.up() if node is not leader]
-        world.blocked |= {(leader.name, name) for name in others}
+        world.cut([(leader.name, name) for name in others])
         request = world.call(leader, "command.cancel", id="a")
         world.advance(0.15)
-        world.blocked.clear()
+        world.heal()
         world.until(lambda: world.heard(request))
         world.until(lambda: leader.operation("a").state in (OperationState.CANCELLED, OperationState.SUCCEEDED))
         world.advance(1)

@@ -135,7 +135,7 @@ def test_s32_connection_lost_before_the_answer_and_the_same_id_again(when: str) 
             world.until(lambda: leader.raft.log.last_index > leader.raft.commit_index)
         elif when == "before it is done":
             world.until(lambda: leader.resource.held)
-        leader.process.call_soon(leader.service.closed, gone)
+        leader.process.loop.call_soon(leader.service.closed, gone)
         world.advance(0.01)
         leader.resource.hold_before = False
         leader.resource.release()
@@ -153,7 +153,7 @@ def test_a_follower_refuses_with_the_leaders_address() -> None:
         follower = next(node for node in world.up() if node is not leader)
         answer = world.answer(world.submit(follower, "a")[0])
         assert (answer.status, answer.code) == (AnswerStatus.RETRY, "NOT_LEADER")
-        assert answer.detail == f"address-of-{leader.name}"
+        assert answer.detail == f"client-of-{leader.name}"
         answer = world.answer(world.propose(follower, b"x")[0])
         assert (answer.status, answer.code) == (AnswerStatus.RETRY, "NOT_LEADER")
 
@@ -264,7 +264,7 @@ def test_done_waiters_of_closed_connections_are_forgotten() -> None:
             gone = FakeConnection()
             world.submit(leader, "a", "b", connection=gone)
             world.advance(0.01)
-            leader.process.call_soon(leader.service.closed, gone)
+            leader.process.loop.call_soon(leader.service.closed, gone)
         world.advance(0.01)
         assert [len(waiters) for waiters in leader.service._done_waiters.values()] == [1]
         leader.resource.hold_before = False
@@ -289,7 +289,7 @@ def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
         world.until(lambda: leader.resource.held)
         for other in world.voters:
             if other != leader.name:
-                world.nodes[other].log_store.stick()
+                world.nodes[other].stall_log()
         # Nothing is acknowledged by the others for a while: what is appended stays uncommitted.
         first = world.submit(leader, "big", payload=b'"' + b"x" * 3000 + b'"')
         world.advance(0.01)
@@ -302,7 +302,7 @@ def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
             assert (answer.status, answer.code) == (AnswerStatus.RETRY, "BUSY")
         leader.resource.hold_before = False
         for other in world.voters:
-            world.nodes[other].log_store.unstick()
+            world.nodes[other].resume_log()
         assert world.answer(first[0]).status == AnswerStatus.DONE
         world.until(lambda: leader.operation("before").state is OperationState.SUCCEEDED)
         world.done(leader, "more")
@@ -339,11 +339,11 @@ def test_submissions_that_are_none_are_refused_and_the_rest_of_the_frame_is_take
         leader = world.active_leader()
         good = encode(Command("good", "ledger", "credit", "", b"{}"))
         requests = [SubmitRequest(1001, int(Wait.DONE), data), SubmitRequest(1002, int(Wait.DONE), good)]
-        leader.process.call_soon(leader.service.submit, world.connection, requests)
+        leader.process.loop.call_soon(leader.service.submit, world.connection, requests)
         answer = world.answer(1001)
         assert (answer.status, answer.code) == (AnswerStatus.REFUSED, "COMMAND_INVALID")
         assert world.answer(1002).status == AnswerStatus.DONE
-        leader.process.call_soon(leader.service.submit, world.connection, [])
+        leader.process.loop.call_soon(leader.service.submit, world.connection, [])
         world.advance(1.0)
         assert leader.leads
 
@@ -353,15 +353,15 @@ def test_empty_and_oversize_proposals_end_no_node() -> None:
     with World(seed=17) as world:
         leader = world.active_leader()
         (large,) = world.propose(leader, b"x" * (PAYLOAD_BYTES_MAX + 1))
-        leader.process.call_soon(leader.service.propose, world.connection, [])
-        leader.process.call_soon(leader.loop.propose, 3, [], leader.service._proposals, [])
+        leader.process.loop.call_soon(leader.service.propose, world.connection, [])
+        leader.process.loop.call_soon(leader.loop.propose, 3, [], leader.service._proposals, [])
         answer = world.answer(large)
         assert (answer.status, answer.code) == (AnswerStatus.REFUSED, "COMMAND_INVALID")
         (fine,) = world.propose(leader, b"x")
         answer = world.answer(fine)
         assert (answer.status, answer.term) == (AnswerStatus.DONE, 1)
         world.settle()
-        assert all(not node.loop.failed.done() and node.plain.entries == 1 for node in world.up())
+        assert all(not node.loop.failed.done() and node.registers.entries == 1 for node in world.up())
 
 
 def test_a_lone_node_serves() -> None:
@@ -402,7 +402,7 @@ def test_status_and_events_tell_of_elections_and_activations() -> None:
         stages = [stage["stage"] for stage in body["last_election"]["stages"]]
         assert stages == ["detect", "elect", "catch-up", "fence", "reconcile", "first-effect"]
         events = _reply(world, world.call(leader, "events"))
-        assert [each["holder"] for each in events["activations"]] == [f"{leader.name}/1"]
+        assert [each["holder"] for each in events["activations"]] == [leader.effects.holder]
         after = events["activations"][0]["index"]
         assert _reply(world, world.call(leader, "events", after_index=after))["activations"] == []
 
@@ -417,7 +417,7 @@ def test_slow_questions_are_answered_later_and_within_a_bound() -> None:
         assert body["one"]["token"] == {"incarnation": "1", "term": "1"}
 
         async def never() -> Any:
-            await leader.process.create_future()
+            await leader.effects_thread.create_future()
 
         leader.resources["two"].fence = never  # type: ignore[method-assign]
         world.specs[0].store.down = True

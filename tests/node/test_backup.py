@@ -7,34 +7,16 @@ from typing import Any
 
 import pytest
 
+from fencepost.jepsen.sim.registers import Registers
 from fencepost.raft.core.configuration import decode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.admin.backup import IDLE_S, PART_BYTES, SESSIONS_MAX
-from fencepost.raft.node.admin.export import ReadingCalls
 from fencepost.raft.node.admin.log import PAGE_ENTRIES
 from fencepost.raft.node.apply.machines import Applier
-from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Wait
 
-from .process import as_event_loop
-from .snapshot_parts import SimRunner
-from .world import OPTIONS, SimNode, World, client_address
-
-
-def serve(node: SimNode, *, prefix: str = "p") -> ReadingCalls:
-    """Let the node answer these calls, as the composed one does."""
-    calls = ReadingCalls(
-        node.loop,
-        as_event_loop(node.process),
-        SimRunner(node.process),
-        read_log=node.log_store.read,
-        identity={"cluster_id": "c1", "incarnation": 1, "node_id": node.name, "version": "0"},
-        session_prefix=f"{prefix}-{node.name}",
-        leader_address=client_address,
-    )
-    node.service.desk.slow_queries.update(calls.methods())
-    return calls
+from .world import OPTIONS, SimNode, World
 
 
 def draw(world: World, node: SimNode, session: str) -> bytes:
@@ -49,7 +31,7 @@ def draw(world: World, node: SimNode, session: str) -> bytes:
 
 def state_of(contents: bytes, last_index: int) -> OutboxMachine:
     machine = OutboxMachine()
-    applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: PlainLog()})
+    applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: Registers()})
     applier.adopt(applier.prepare([contents]), last_index)
     return machine
 
@@ -66,7 +48,6 @@ def replayed(node: SimNode, last_index: int) -> OutboxMachine:
 def test_s19_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
-        serve(leader)
         world.done(leader, *(f"before-{number}" for number in range(20)))
         begun = world.reply(leader, "snapshot.begin")
         at = begun["last_index"]
@@ -85,7 +66,6 @@ def test_s29_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago()
         leader = world.active_leader()
         world.settle()
         follower = next(node for node in world.up() if node is not leader)
-        serve(follower)
         (request,) = world.submit(leader, "a", wait=Wait.COMMITTED)
         world.answer(request)
         assert "a" not in follower.machine.operations
@@ -96,7 +76,6 @@ def test_s29_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago()
 def test_s29_a_leader_that_is_cut_off_saves_nothing() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
-        serve(leader)
         world.isolate(leader.name)
         assert world.error(leader, "snapshot.begin").code == "NOT_LEADER"
 
@@ -106,7 +85,6 @@ def test_a_machine_that_gives_its_state_in_one_chunk_is_saved_in_parts_that_a_fr
 ) -> None:
     with World(seed=12) as world:
         leader = world.active_leader()
-        serve(leader)
         whole = bytes(range(256)) * (PART_BYTES // 64)
         monkeypatch.setattr(leader.applier, "capture", lambda: iter([b"head", whole, b"", b"tail"]))
         session = world.reply(leader, "snapshot.begin")["session"]
@@ -120,7 +98,6 @@ def test_a_machine_that_gives_its_state_in_one_chunk_is_saved_in_parts_that_a_fr
 def test_an_answer_that_was_lost_is_given_again_and_none_is_skipped() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
-        serve(leader)
         world.done(leader, "a")
         session = world.reply(leader, "snapshot.begin")["session"]
         first = world.reply(leader, "snapshot.next", session=session, sequence=0)
@@ -131,7 +108,6 @@ def test_an_answer_that_was_lost_is_given_again_and_none_is_skipped() -> None:
 def test_sessions_are_few_end_by_themselves_and_are_of_one_process() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
-        serve(leader)
         sessions = [world.reply(leader, "snapshot.begin")["session"] for _ in range(SESSIONS_MAX)]
         assert len(set(sessions)) == SESSIONS_MAX
         assert world.error(leader, "snapshot.begin").code == "BUSY"
@@ -143,14 +119,12 @@ def test_sessions_are_few_end_by_themselves_and_are_of_one_process() -> None:
         world.reply(leader, "snapshot.next", session=sessions[0], sequence=0)
         world.advance(IDLE_S + 1)
         world.reply(leader, "snapshot.begin")
-        serve(leader, prefix="another-process")
         assert world.error(leader, "snapshot.next", session=sessions[0], sequence=0).code == "NOT_FOUND"
 
 
 def test_a_session_that_was_given_up_costs_the_machine_nothing_more() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
-        serve(leader)
         world.reply(leader, "snapshot.begin")
         world.advance(IDLE_S + 1)
         world.done(leader, "a", "b")
@@ -167,7 +141,6 @@ def rows(body: dict[str, Any]) -> list[Entry]:
 def test_committed_entries_are_given_page_by_page() -> None:
     with World(seed=7) as world:
         leader = world.active_leader()
-        serve(leader)
         world.done(leader, *(f"op-{number}" for number in range(10)))
         world.settle()
         committed = leader.raft.commit_index
@@ -185,7 +158,6 @@ def test_committed_entries_are_given_page_by_page() -> None:
 def test_what_is_not_committed_is_not_shown() -> None:
     with World(seed=8) as world:
         leader = world.active_leader()
-        serve(leader)
         world.settle()
         committed = leader.raft.commit_index
         for node in world.up():
@@ -201,7 +173,6 @@ def test_what_is_not_committed_is_not_shown() -> None:
 def test_entries_that_have_left_the_memory_are_read_from_disk(seed: int) -> None:
     with World(seed=seed, options=dataclasses.replace(OPTIONS, window_entries=8)) as world:
         leader = world.active_leader()
-        serve(leader)
         world.done(leader, *(f"op-{number}" for number in range(40)))
         world.settle()
         assert leader.raft.log.window_start > 20
@@ -221,13 +192,12 @@ def test_s17_what_is_committed_and_not_yet_on_this_disk_is_not_read_from_it() ->
         world.advance(0.05)
         leader = world.active_leader(other_than=old.name)
         world.done(leader, *(f"new-{number}" for number in range(5)))
-        right = {entry.index: entry for entry in world.disks[leader.name].entries}
-        serve(old)
+        right = {entry.index: entry for entry in leader.durable().entries}
         world.heal()
-        world.until(lambda: old.disk.hard_state.term == leader.raft.current_term, what="the new term is durable")
-        old.log_store.stick()
+        world.until(lambda: old.durable().hard_state.term == leader.raft.current_term, what="the new term is durable")
+        old.stall_log()
         world.until(lambda: old.raft.commit_index > old.raft.durable_index, what="committed before it is durable")
-        assert any(right.get(entry.index, entry) != entry for entry in world.disks[old.name].entries)
+        assert any(right.get(entry.index, entry) != entry for entry in old.durable().entries)
         found = rows(world.reply(old, "log.entries"))
         assert len(found) > 20
         assert [entry for entry in found if entry != right[entry.index]] == []

@@ -123,7 +123,7 @@ def test_a_clock_that_is_behind_causes_no_repeat_past_the_horizon():
         for name in world.voters:
             world.crash(name)
         world.advance(120)
-        world.skews["n1"] = -DAY
+        world.hosts["n1"].jump(-DAY)
         world.start("n1")
         world.start("n2")
         leader = world.active_leader()

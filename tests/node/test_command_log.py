@@ -140,8 +140,6 @@ def test_what_people_decide_ends_in_a_line_as_well() -> None:
     policy = RetryPolicy(max_attempts=1)
     spec = ResourceSpec(guarantee=Guarantee.NAKED, effects={"credit": refuse}, policy=policy, batch_limit=1)
     with World(spec, seed=1) as world:
-        for node in world.up():
-            node.loop.observe(CommandLog(node.loop, Lines.ALL))
         leader = world.active_leader()
         world.submit(leader, "dead", wait=Wait.COMMITTED)
         world.until(lambda: leader.operation("dead").state is OperationState.DEAD)

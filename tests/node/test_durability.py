@@ -28,7 +28,7 @@ class Witness:
         world.carry = self.carry  # type: ignore[method-assign]
 
     def carry(self, source: str, to: str, message: Message) -> None:
-        disk = self._world.disks[source]
+        disk = self._world.nodes[source].durable()
         saved = disk.hard_state
         term = message.term - 1 if isinstance(message, PreVote) else message.term
         assert term <= saved.term, f"{source} speaks of term {term}, its disk knows {saved}: {message}"
@@ -66,9 +66,9 @@ def test_s13_a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on()
         world.settle()
         slow, away = (node for node in world.up() if node is not leader)
         world.isolate(away.name)
-        slow.log_store.stick()
+        slow.stall_log()
         (request,) = world.submit(leader, "a", wait=Wait.COMMITTED)
         world.advance(0.1)
         assert request not in world.connection.answers
-        slow.log_store.unstick()
+        slow.resume_log()
         assert world.answer(request).status == AnswerStatus.DONE

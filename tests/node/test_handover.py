@@ -39,12 +39,12 @@ def test_s08_under_load_the_target_leads_at_once_and_every_write_is_answered(see
         for _ in range(20):
             write()
             world.advance(0.001)
-        begun = world.loop.time()
+        begun = world.outside.time()
         call = world.call(old, "cluster.transfer_leader", target=target.name)
         while not target.leads:
             write()
             world.advance(0.001)
-            assert world.loop.time() - begun < 2 * ELECTION_S, "the target does not lead in time"
+            assert world.outside.time() - begun < 2 * ELECTION_S, "the target does not lead in time"
         for _ in range(50):
             write()
             world.advance(0.001)
@@ -223,13 +223,13 @@ def test_commands_that_became_due_while_a_transfer_was_under_way_are_executed_wh
         network = Network(world)
         network.drops = lambda source, to, message: isinstance(message, TimeoutNow)
         for node in others(world, old):
-            node.log_store.stick()
+            node.stall_log()
         waiting = world.submit(old, "a")
         world.advance(0.01)
         call = world.call(old, "cluster.transfer_leader", timeout_s=5)
         world.until(lambda: old.raft.transfer is not None)
         for node in others(world, old):
-            node.log_store.unstick()
+            node.resume_log()
         world.until(lambda: world.heard(call))
         assert world.answer(waiting[0]).status == AnswerStatus.DONE
         world.settle()
@@ -283,12 +283,12 @@ def test_s45_a_node_that_is_about_to_stop_hands_over_and_knows_to_whom() -> None
         old = world.active_leader()
         follower = others(world, old)[0]
         term = old.raft.current_term
-        asked = world.loop.create_task(old.handover.hand_over(2.0))
+        asked = old.process.loop.create_task(old.handover.hand_over(2.0))
         world.until(asked.done)
         new = world.active_leader(other_than=old.name)
         assert asked.result() == new.name
         assert new.raft.current_term == term + 1
-        elsewhere = world.loop.create_task(follower.handover.hand_over(2.0))
+        elsewhere = follower.process.loop.create_task(follower.handover.hand_over(2.0))
         world.until(elsewhere.done, within_s=0.1)
         assert elsewhere.result() == new.name
 
@@ -299,14 +299,14 @@ def test_s45_a_handover_that_does_not_come_about_is_bounded() -> None:
         world.settle()
         network = Network(world)
         network.drops = lambda source, to, message: isinstance(message, TimeoutNow)
-        asked = world.loop.create_task(old.handover.hand_over(0.5))
+        asked = old.process.loop.create_task(old.handover.hand_over(0.5))
         world.until(asked.done, within_s=0.6)
         assert asked.result() == ""
         alone = others(world, old)
         for node in alone:
             world.crash(node.name)
         world.advance(1.0)
-        nobody = world.loop.create_task(old.handover.hand_over(0.5))
+        nobody = old.process.loop.create_task(old.handover.hand_over(0.5))
         world.until(nobody.done, within_s=0.6)
         assert nobody.result() in ("", old.name)
 
@@ -314,7 +314,7 @@ def test_s45_a_handover_that_does_not_come_about_is_bounded() -> None:
 def test_a_leader_that_is_elected_while_it_drains_starts_nothing() -> None:
     with World(voters=("n1",), seed=12) as world:
         leader = world.active_leader()
-        drain = world.loop.create_task(leader.effects.drain(5.0))
+        drain = leader.process.loop.create_task(leader.effects.drain(5.0))
         world.until(drain.done)
         leader.loop.step_down("for the test")
         world.until(lambda: not leader.leads)

@@ -57,7 +57,7 @@ def test_why_votes_were_refused_and_how_often_it_asked() -> None:
         assert away.raft.votes_refused == {}, "nobody has heard it"
         # It is heard again, and hears the answers, but the leader's heartbeats do not reach it.
         world.heal()
-        world.blocked.add((leader.name, away.name))
+        world.network.cut(leader.name, away.name)
         world.advance(3 * ELECTION_S)
         assert away.raft.votes_refused.get("leader-alive", 0) >= 1
         assert away.measures.elections_begun == 0, "a pre-vote spends no term"
@@ -147,7 +147,7 @@ def test_dispatch_and_outcome_of_one_batch_are_one_end() -> None:
         followers = [node.name for node in world.up() if node is not leader]
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: leader.operation("a").state is OperationState.COMMITTED)
-        world.blocked |= {(name, leader.name) for name in followers}
+        world.cut([(name, leader.name) for name in followers])
         world.until(lambda: world.specs[0].store.effects)
         world.heal()
         world.settle()
@@ -174,7 +174,7 @@ def test_a_node_remembers_whom_it_followed_what_it_was_refused_and_who_was_a_mem
         names = [event for event, _ in happened(leader)]
         assert names.index("leads") < names.index("stopped-leading") < names.index("follows")
         assert ("leads", "elected") in happened(successor)
-        world.reply(successor, "member.add", node="n4", address="n4:7001", learner=True)
+        world.reply(successor, "member.add", node="n4", address="n4:1", learner=True)
         row = successor.events.since(0)[-1]
         assert (row["event"], row["learners"]) == ("members", ["n4"])
         body = world.reply(successor, "events", after_number=row["number"] - 1)

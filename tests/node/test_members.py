@@ -22,7 +22,7 @@ def voters(world: World) -> set[tuple[str, ...]]:
 
 
 def add(world: World, leader: SimNode, node: str, **others: Any) -> Any:
-    return world.reply(leader, "member.add", node=node, address=f"{node}:7001", **others)
+    return world.reply(leader, "member.add", node=node, address=f"{node}:1", **others)
 
 
 def test_a_new_node_catches_up_as_a_learner_and_becomes_a_voter_by_itself() -> None:
@@ -34,7 +34,7 @@ def test_a_new_node_catches_up_as_a_learner_and_becomes_a_voter_by_itself() -> N
         assert body["node"] == "n4"
         assert body["configuration"]["voters"] == ["n1", "n2", "n3", "n4"]
         assert body["configuration"]["quorum"] == 3
-        assert body["configuration"]["addresses"] == {"n4": "n4:7001"}
+        assert body["configuration"]["addresses"] == {"n4": "n4:1"}
         world.settle()
         assert voters(world) == {("n1", "n2", "n3", "n4")}
         world.check_equal()
@@ -55,7 +55,7 @@ def test_a_learner_stays_one_if_that_is_asked_for_and_is_promoted_later() -> Non
         world.settle()
         listed = {each["node"]: each for each in world.reply(leader, "member.list")["members"]}
         assert [listed[name]["part"] for name in sorted(listed)] == ["voter", "voter", "voter", "learner"]
-        assert listed["n4"]["address"] == "n4:7001"
+        assert listed["n4"]["address"] == "n4:1"
         assert listed["n4"]["behind"] == 0
         assert listed["n4"]["last_contact_s"] < 1
         world.advance(10 * ELECTION_S)
@@ -69,7 +69,7 @@ def test_s28_a_voter_that_never_starts_becomes_a_learner_and_costs_nobody_the_qu
     with World(seed=3) as world:
         leader = world.active_leader()
         world.crash(next(node.name for node in world.up() if node is not leader))
-        request = world.call(leader, "member.add", node="n4", address="n4:7001", timeout_s=3.0)
+        request = world.call(leader, "member.add", node="n4", address="n4:1", timeout_s=3.0)
         world.advance(1.0)
         assert leader.raft.configuration.learners == ("n4",)
         assert not world.heard(request), "given up although it may come"
@@ -99,7 +99,7 @@ def test_a_member_far_behind_is_promoted_once_it_has_caught_up_by_a_snapshot() -
         new = world.join("n4")
         assert new.raft.configuration.members == ()
         add(world, leader, "n4", timeout_s=20)
-        assert new.store.finished >= 1
+        assert new.installed >= 1
         world.settle()
         assert new.raft.configuration.voters == ("n1", "n2", "n3", "n4")
         world.check_equal()
@@ -125,7 +125,7 @@ def test_s02_a_removed_node_disturbs_nobody_and_its_id_is_not_used_again() -> No
         assert leader.leads
         assert leader.raft.current_term <= term + 1
         world.done(leader, "a")
-        error = world.error(leader, "member.add", node=gone.name, address="elsewhere:7001")
+        error = world.error(leader, "member.add", node=gone.name, address="elsewhere:1")
         assert error.outcome is Outcome.REFUSED
         assert "was removed, and ids are not used again" in error.message
         assert "removed already" in world.error(leader, "member.remove", node=gone.name).message
@@ -153,7 +153,7 @@ def test_a_leader_that_removes_itself_is_answered_and_leads_no_more() -> None:
         ("member.add", {"node": "n4"}, "is no address"),
         ("member.add", {"node": "n 4", "address": "x:1"}, "is no id of a node"),
         ("member.add", {"address": "x:1"}, "is no id of a node"),
-        ("member.add", {"node": "n4", "address": "n2:7001"}, "is the address of n2"),
+        ("member.add", {"node": "n4", "address": "n2:1"}, "is the address of n2"),
         ("member.add", {"node": "n4", "address": "x:1", "timeout_s": -1}, "timeout_s"),
         ("member.add", {"node": "n4", "address": "x:1", "timeout_s": "soon"}, "parameters of member.add"),
         ("member.promote", {"node": "n2"}, "is a voter already"),
@@ -184,7 +184,7 @@ def test_a_learner_that_is_one_already_is_to_be_promoted() -> None:
     with World(seed=9) as world:
         leader = world.active_leader()
         add(world, leader, "n4", learner=True)
-        error = world.error(leader, "member.add", node="n4", address="n4:7001")
+        error = world.error(leader, "member.add", node="n4", address="n4:1")
         assert (error.outcome, error.next_step) == (Outcome.REFUSED, "fencepost member promote n4")
 
 
@@ -202,7 +202,7 @@ def test_only_the_leader_changes_members_and_says_where_it_is() -> None:
         for method, parameters in calls:
             error = world.error(follower, method, **parameters)
             assert error.code == "NOT_LEADER"
-            assert f"{leader.name} leads, at address-of-{leader.name}" in error.message
+            assert f"{leader.name} leads, at client-of-{leader.name}" in error.message
 
 
 def test_a_dry_run_says_what_would_be_and_changes_nothing() -> None:
@@ -256,7 +256,7 @@ def test_a_call_ends_by_its_own_deadline_and_what_it_began_goes_on() -> None:
         world.settle()
         for name in world.voters:
             if name != leader.name:
-                world.nodes[name].log_store.delay_s = 0.5
+                world.nodes[name].delay("log", 0.5)
         error = world.error(leader, "member.remove", node="n3" if leader.name != "n3" else "n2", timeout_s=0.2)
         assert error.code == "OUTCOME_UNKNOWN"
         world.until(lambda: len(leader.raft.committed_configuration().voters) == 2)
@@ -307,7 +307,7 @@ def test_s27_a_restored_configuration_replaces_the_nodes_own_and_a_learner_never
         world.until(lambda: new.raft.log.previous_index > old.raft.log.last_index)
         world.heal()
         world.settle()
-        assert old.store.finished == 1
+        assert old.installed == 1
         assert (old.raft.configuration.voters, old.raft.configuration.learners) == (("n1", "n3"), ("n2",))
         term = new.raft.current_term
         world.isolate("n2")
@@ -343,6 +343,7 @@ def test_several_voters_change_through_a_joint_configuration() -> None:
         for name in ("n4", "n5"):
             world.join(name)
             add(world, leader, name, learner=True)
+        world.advance(0.1)  # Both catch up.
         heard = _Heard()
         changes = [
             Change(ChangeKind.ADD_VOTER, "n4"),
@@ -364,7 +365,7 @@ def test_several_voters_change_through_a_joint_configuration() -> None:
 def test_a_promotion_whose_leader_is_lost_says_that_the_node_is_a_learner_now() -> None:
     with World(seed=18) as world:
         leader = world.active_leader()
-        request = world.call(leader, "member.add", node="n4", address="n4:7001", timeout_s=10.0)
+        request = world.call(leader, "member.add", node="n4", address="n4:1", timeout_s=10.0)
         world.until(lambda: leader.raft.committed_configuration().learners == ("n4",))
         world.advance(0.2)
         leader.loop.step_down("for the test")
@@ -379,7 +380,7 @@ def test_whoever_never_came_is_told_of_as_that_whenever_the_time_is_over() -> No
     """Not as unknown, because it was just being tried once more."""
     with World(seed=20) as world:
         leader = world.active_leader()
-        added = world.call(leader, "member.add", node="n4", address="n4:7001", learner=True, timeout_s=10.0)
+        added = world.call(leader, "member.add", node="n4", address="n4:1", learner=True, timeout_s=10.0)
         world.until(lambda: world.heard(added))
         requests = [
             world.call(leader, "member.promote", node="n4", timeout_s=0.5 + 0.0001 * number) for number in range(2000)

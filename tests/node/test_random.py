@@ -1,83 +1,89 @@
-"""Random lives of whole clusters: crashes, pauses, partitions, held effects, outages. The seed is the bug report."""
+"""Random faults with an operator on the admin API, which the proof bypasses. All of the proof's invariants apply."""
 
-from __future__ import annotations
+from random import Random
 
 import pytest
 
-from .chaos import Chaos
-from .wilder import Wilder
-from .world import World
+from fencepost.jepsen.invariants import all_properties, final_scan
+from fencepost.jepsen.sim.load import Load, LoadSettings
+from fencepost.jepsen.sim.observer import Observer
+from fencepost.jepsen.sim.resource import ResourceSpec
+from fencepost.jepsen.sim.world import World
+from fencepost.raft.core.options import MILLISECOND, SECOND
+from fencepost.raft.effects.handlers import Retryable
+
+from .test_snapshots import SMALL
+from .world import POLICY
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_a_random_life_of_three_nodes(seed: int) -> None:
-    Chaos(seed).run()
+class NoEarlyRetry(Observer):
+    def __init__(self):
+        self.due_ns = {}
+        self.retries = 0
+
+    def on_applied(self, node, entries, results):
+        for operation in node.machine.operations.values():
+            assert operation.failures <= POLICY.max_attempts
+            if operation.state == "retry-wait":
+                self.due_ns[operation.operation_id, operation.attempt + 1] = operation.next_try_ns
+            elif operation.state == "dispatched":
+                due_ns = self.due_ns.pop((operation.operation_id, operation.attempt), 0)
+                assert operation.history[-1].time_ns >= due_ns
+                self.retries += due_ns > 0
 
 
-@pytest.mark.parametrize("seed", range(1000, 1004))
-def test_a_random_life_of_five_nodes(seed: int) -> None:
-    Chaos(seed, nodes=5).run()
+def credit(attempt):
+    if attempt.number <= (0, 0, 1, 2, 99)[attempt.index % 5]:
+        raise Retryable("503")
+    return b"{}"
 
 
-@pytest.mark.endure
-@pytest.mark.parametrize("seed", range(2000, 2400))
-def test_many_random_lives(seed: int) -> None:
-    Chaos(seed, nodes=3 if seed % 3 else 5).run()
+def replace_n1(world):
+    """Ask for the next step of replacing n1 with n4. False once that is done."""
+    members = world.configuration()
+    if "n1" in members.retired:
+        return False
+    if "n4" in members.voters:
+        world.client().call("member.remove", node="n1", timeout_s=1.0)
+    elif "n4" in members.learners:
+        world.client().call("member.promote", node="n4", timeout_s=1.0)
+    else:
+        world.client().call("member.add", node="n4", address="n4:1", timeout_s=1.0)
+    return True
 
 
-def test_one_seed_gives_one_life() -> None:
-    """Two runs of a seed must be the same run, or the seed is no bug report."""
-
-    def life() -> tuple[int, list[bytes], list[str]]:
-        chaos = Chaos(42)
-        chaos.run()
-        world: World = chaos.world
-        return (
-            world.loop.now_ns,
-            [node.machine.state_hash() for node in world.nodes.values()],
-            [each.operation_id for spec in world.specs for each in spec.store.operations],
-        )
-
-    assert life() == life()
-
-
-def test_the_lives_are_wild_enough() -> None:
-    """Faults that never happen prove nothing: over a few seeds every kind is seen at work."""
-    seen: dict[str, int] = dict.fromkeys(["terms", "refused", "replayed", "retried", "lost", "unknown", "retry"], 0)
-    for seed in range(6):
-        chaos = Chaos(seed)
-        chaos.run()
-        machine = next(iter(chaos.world.nodes.values())).machine
-        seen["terms"] += next(iter(chaos.world.nodes.values())).raft.current_term
-        seen["refused"] += sum(len(spec.store.refusals) for spec in chaos.world.specs)
-        seen["replayed"] += sum(answer.replayed for command in chaos.commands for answer in command.heard)
-        seen["retried"] += sum(operation.failures for operation in machine.operations.values())
-        seen["lost"] += sum(operation.lost for operation in machine.operations.values())
-        statuses = [answer.status for command in chaos.commands for answer in command.heard]
-        seen["unknown"] += statuses.count(3)
-        seen["retry"] += statuses.count(2)
-    assert min(seen.values()) > 5, seen
-
-
-@pytest.mark.parametrize("seed", range(3006, 3009))
-def test_a_random_life_of_a_cluster_that_changes(seed: int) -> None:
-    Wilder(seed).run()
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize("seed", range(4000, 4400))
-def test_many_random_lives_of_clusters_that_change(seed: int) -> None:
-    Wilder(seed).run()
-
-
-def test_the_changing_lives_are_wild_enough() -> None:
-    seen: dict[str, int] = dict.fromkeys(["restored", "handed over", "answered", "refused", "elsewhere", "gone"], 0)
-    for seed in range(3000, 3006):
-        life = Wilder(seed)
-        life.run()
-        seen["restored"] += life.restored
-        seen["handed over"] += life.handed_over
-        seen["gone"] += list(life.wanted.values()).count("gone")
-        for name, count in life.read.items():
-            seen[name] += count
-    assert min(seen.values()) > 1, seen
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(2, 30))])
+def test_a_random_life_of_three_nodes(seed):
+    chance, retries = Random(seed), NoEarlyRetry()
+    spec = ResourceSpec(effects={"credit": credit}, batch_limit=2, concurrency=3, policy=POLICY)
+    with World(seed, options=SMALL, resources=[spec], observers=[retries]) as world:
+        all_properties(world)
+        world.add_node("n4")
+        world.start_all()
+        world.elect()
+        load = Load(world, LoadSettings(clients=4, think_ns=200 * MILLISECOND))
+        load.start()
+        for _ in range(15):
+            victim = world.leader() or chance.choice(world.up())
+            if chance.random() < 0.7 or not replace_n1(world):
+                world.client().call("cluster.transfer_leader", at=victim.name, timeout_s=chance.choice([0.1, 1.0]))
+            world.run_for(chance.randrange(20 * MILLISECOND))
+            chance.choice([world.cut_power, world.pause, world.network.isolate, world.step_down])(victim.name)
+            world.run_for(chance.randrange(SECOND))
+            victim.process.resume()
+            world.network.heal()
+            world.start_all()
+            world.run_for(SECOND // 2)
+        load.stop()
+        while replace_n1(world):
+            assert world.now_ns < 120 * SECOND
+            world.run_for(2 * SECOND)
+        world.kill("n1")
+        world.run_for(15 * SECOND)
+        world.run_until(lambda: load.at_rest and world.settled())
+        final_scan(world)
+        assert retries.retries
+        for node in world.up():
+            status = node.effects.status()["ledger"]
+            assert (status["in_flight"], status["pending"], node.effects._drains) == (0, 0, 0)
+            assert not node.service._answers

@@ -29,7 +29,7 @@ class Asked:
         def query() -> bool:
             return operation_id in node.machine.operations
 
-        node.process.call_soon(
+        node.process.loop.call_soon(
             node.service.reads.read, query, lambda result, error: self.heard.append((result, error)), consistency
         )
 
@@ -109,7 +109,7 @@ def test_s30_a_leader_that_was_cut_off_with_a_minority_does_not_answer() -> None
         world.settle()
         for name in ("n1", "n2"):
             for other in ("n3", "n4", "n5"):
-                world.blocked |= {(name, other), (other, name)}
+                world.cut([(name, other), (other, name)])
         early = [Asked(world, node, "x") for node in (old, companion)]
         new = next(node for node in [world.active_leader(other_than="n1")] if node.name not in ("n1", "n2"))
         world.done(new, "x")
@@ -219,15 +219,15 @@ def test_an_embedder_awaits_his_reads() -> None:
         async def read(node: SimNode) -> int:
             return await node.service.reads.ask(lambda: len(node.machine.operations))
 
-        tasks = [world.loop.create_task(read(node)) for node in world.up()]
+        tasks = [world.outside.create_task(read(node)) for node in world.up()]
         world.until(lambda: all(task.done() for task in tasks))
         assert [task.result() for task in tasks] == [1, 1, 1]
         world.isolate(leader.name)
-        refused = world.loop.create_task(read(leader))
+        refused = world.outside.create_task(read(leader))
         world.until(refused.done)
         assert isinstance(refused.exception(), NotLeader)
-        given_up = world.loop.create_task(read(follower_of(world, leader)))
-        world.loop.call_soon(given_up.cancel)
+        given_up = world.outside.create_task(read(follower_of(world, leader)))
+        world.outside.call_soon(given_up.cancel)
         world.advance(2.0)
         assert given_up.cancelled()
 
@@ -290,8 +290,8 @@ def test_calls_of_a_connection_that_has_gone_end_no_node() -> None:
     with World(seed=14) as world:
         leader = world.active_leader()
         connection = FakeConnection()
-        leader.process.call_soon(leader.service.call, connection, 1, "command.get", {"id": "a"})
-        leader.process.call_soon(leader.service.closed, connection)
+        leader.process.loop.call_soon(leader.service.call, connection, 1, "command.get", {"id": "a"})
+        leader.process.loop.call_soon(leader.service.closed, connection)
         world.advance(0.1)
         assert connection.errors[1].code == "NOT_FOUND"
         assert world.answer(world.submit(leader, "b")[0]).status == AnswerStatus.DONE

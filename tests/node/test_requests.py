@@ -84,7 +84,7 @@ def test_s44_five_proposals_two_reads_a_transfer_and_a_change_all_end(how: str) 
             case "step down":
                 old.loop.step_down("for the test")
             case "disk":
-                old.log_store.stick()
+                old.stall_log()
             case "stop":
                 old.loop.stop()
         world.until(lambda: all(sink.heard for sink in waiting), within_s=8 * ELECTION_S, what="an end for everybody")

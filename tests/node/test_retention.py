@@ -60,12 +60,12 @@ def test_s33_a_snapshot_from_the_middle_of_forgetting_is_gone_on_from_by_whoever
         assert leader.raft.log.previous_index > away.raft.log.last_index, "what it lacks is in a snapshot only"
         world.crash(other.name)
         other = world.start(other.name)
-        snapshot = other.store.newest()
+        snapshot = other.snapshot_store.newest()
         assert snapshot is not None
         assert other.applier.last_applied == snapshot.last_index
         assert 0 < other.machine.forgotten < leader.machine.forgotten, "it starts in the middle"
         world.heal()
-        world.until(lambda: away.store.finished > 0, within_s=20, what="a snapshot was received")
+        world.until(lambda: away.installed > 0, within_s=20, what="a snapshot was received")
         assert 0 < away.machine.forgotten < total
         world.crash(leader.name)
         successor = world.active_leader(other_than=leader.name)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.errors import StorageError
@@ -17,8 +18,8 @@ from fencepost.raft.core.messages import InstallSnapshot, Message
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.runner import Completion, ThreadRunner
 from fencepost.raft.node.snapshots import SnapshotKeeper
-
-from .snapshot_parts import MemorySnapshotStore, NodeDisk
+from fencepost.storage.identity import DataDirectory
+from fencepost.storage.snapshots import FileSnapshotStore
 
 LABEL = Snapshot(1, 1, 1, Configuration(("n1",)), 0)
 
@@ -179,10 +180,12 @@ class Loop:
 class Node:
     def __init__(self) -> None:
         self.machine, self.loop = Watched(), Loop()
-        self.disk = NodeDisk()
+        directory = DataDirectory.open(
+            "/data", cluster_id="c", node_id="n1", voters=("n1",), disk=SimDisk(), reserve_bytes=1024
+        )
         self.applier = Applier({EntryKind.EMBEDDED: self.machine})
         self.runner = ThreadRunner(asyncio.get_running_loop(), "snapshots")
-        self.store = MemorySnapshotStore(self.disk)
+        self.store = FileSnapshotStore.open(directory)
         self.sent: list[tuple[str, InstallSnapshot]] = []
         self.keeper = SnapshotKeeper(
             store=self.store,
@@ -206,7 +209,8 @@ async def test_s40_only_capturing_and_swapping_in_happen_on_the_loop() -> None:
     giver.keeper.take(LABEL)
     taken = await giver.loop.event()
     assert isinstance(taken, SnapshotTaken)
-    snapshot, contents = giver.disk.snapshots[0]
+    snapshot = giver.store.newest()
+    contents = b"".join(giver.store.contents(snapshot))
     assert taken.snapshot == snapshot
     assert giver.threads("snapshot") == {here}
     assert here not in giver.threads("draw") != set()
@@ -236,7 +240,8 @@ async def test_a_part_that_is_asked_for_again_while_it_is_being_read_is_read_onc
     node = Node()
     node.keeper.take(LABEL)
     await node.loop.event()
-    snapshot, contents = node.disk.snapshots[0]
+    snapshot = node.store.newest()
+    contents = b"".join(node.store.contents(snapshot))
     reads: list[int] = []
     read, begun, release = node.store.read, threading.Event(), threading.Event()
 
@@ -283,6 +288,6 @@ async def test_a_snapshot_that_is_being_written_does_not_hold_up_the_end_of_the_
     node.machine.gate.set()
     await closing
     await asyncio.sleep(0)
-    assert not node.disk.snapshots
+    assert node.store.newest() is None
     assert not node.loop.events
     assert not node.loop.errors

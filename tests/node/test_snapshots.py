@@ -33,7 +33,7 @@ class Network:
         world.carry = self.carry  # type: ignore[method-assign]
 
     def carry(self, source: str, to: str, message: Message) -> None:
-        self.seen.append((self._world.loop.time(), source, to, message))
+        self.seen.append((self._world.outside.time(), source, to, message))
         if not self.drops(source, to, message):
             self._carry(source, to, message)
 
@@ -63,6 +63,35 @@ def left_behind(world: World, *, count: int = 40) -> tuple[SimNode, SimNode]:
     return leader, follower
 
 
+def kept(node: SimNode) -> list[tuple[Snapshot, bytes]]:
+    """The node's snapshots with their contents, oldest first."""
+    store = node.snapshot_store
+    return [(snapshot, b"".join(store.contents(snapshot))) for snapshot in sorted(store._files)]
+
+
+def fail_snapshots(node: SimNode, error: StorageError | None) -> None:
+    """Have the snapshot store raise ``error`` while the log keeps working; None ends that."""
+
+    def fail(*_: object) -> None:
+        raise error
+
+    store = node.snapshot_store
+    if error is None:
+        del store.write, store.store_chunk
+    else:
+        store.write = store.store_chunk = fail
+
+
+def damage_next_chunk(node: SimNode) -> None:
+    store = node.snapshot_store
+
+    def damaged(snapshot: Snapshot, offset: int, data: bytes) -> int:
+        del store.store_chunk
+        return store.store_chunk(snapshot, offset, bytes([data[0] ^ 1]) + data[1:])
+
+    store.store_chunk = damaged
+
+
 def recovered(world: World, name: str) -> SimNode:
     world.crash(name)
     return world.start(name)
@@ -75,9 +104,10 @@ def test_a_node_starts_from_its_snapshot_and_what_follows_it() -> None:
             work(world, leader, start, 5)
         world.settle()
         for name in world.voters:
-            disk = world.disks[name]
-            snapshot = disk.snapshots[-1][0]
-            assert snapshot.last_index - SMALL.retained_entries == disk.previous_index > 20
+            world.advance(0.01)  # A snapshot that was just taken reaches the log.
+            snapshot = world.nodes[name].snapshot_store.newest()
+            assert snapshot.last_index - SMALL.retained_entries == world.nodes[name].raft.log.previous_index
+            assert world.nodes[name].durable().previous_index > 20  # The disk frees whole segments only.
             before = world.nodes[name].machine.state_hash()
             node = recovered(world, name)
             assert node.applier.last_applied == snapshot.last_index
@@ -100,14 +130,14 @@ def test_s15_s36_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_hea
         leader, follower = left_behind(world)
         other = next(node for node in world.up() if node not in (leader, follower))
         for node in world.up():
-            node.runner.delay_s = 0.02
+            node.delay("snapshots", 0.02)
         term = leader.raft.current_term
         network = Network(world)
         world.heal()
         world.until(lambda: follower.applier.last_applied >= leader.raft.term_start_index + 10, within_s=30.0)
         parts = sum(isinstance(each, InstallSnapshot) for *_, each in network.seen)
         assert parts > 10
-        assert follower.store.finished == 1
+        assert follower.installed == 1
         assert len(network.snapshots_begun()) == 1
         for peer in (follower, other):
             assert network.longest_silence(leader.name, peer.name) < 2 * HEARTBEAT_S
@@ -140,11 +170,11 @@ def test_s19_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
     with World(seed=4, options=SMALL) as world:
         leader = world.active_leader()
         for node in world.up():
-            node.runner.delay_s = 0.2
+            node.delay("snapshots", 0.2)
         for start in range(0, 60, 2):
             work(world, leader, start, 2)
-        world.until(lambda: leader.store.written >= 2)
-        snapshot, contents = world.disks[leader.name].snapshots[-1]
+        world.until(lambda: len(kept(leader)) >= 2)
+        snapshot, contents = kept(leader)[-1]
         assert leader.applier.last_applied > snapshot.last_index + 2, "nothing was applied meanwhile"
         assert snapshot.last_term == leader.raft.log.term_at(snapshot.last_index)
         state = leader.applier.prepare([contents]).by_kind[2]
@@ -167,17 +197,17 @@ def test_s20_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(
     with World(seed=5, options=SMALL) as world:
         leader, follower = left_behind(world)
         for node in world.up():
-            node.runner.delay_s = 0.003
-            node.log_store.delay_s = 0.003
+            node.delay("snapshots", 0.003)
+            node.delay("log", 0.003)
         world.heal()
         world.submit(leader, *[f"more{number}" for number in range(25)], wait=Wait.COMMITTED)
         world.advance(0.002 * moment)
         for victim in (follower, leader):
             world.crash(victim.name, keep_some=bool(moment % 2))
-            disk = world.disks[victim.name]
-            newest = disk.snapshots[-1][0].last_index if disk.snapshots else 0
-            assert disk.previous_index <= newest, "entries are gone that no snapshot holds (S14)"
+            compacted = victim.durable().previous_index
             node = world.start(victim.name)
+            newest = max((snapshot.last_index for snapshot, _ in kept(node)), default=0)
+            assert compacted <= newest, "entries are gone that no snapshot holds"
             assert node.applier.last_applied == newest
         world.active_leader()
         world.settle()
@@ -188,16 +218,16 @@ def test_s20_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(
 def test_the_log_that_was_not_told_of_a_published_snapshot_is_repaired_at_the_next_start() -> None:
     with World(seed=6, options=SMALL) as world:
         _, follower = left_behind(world)
-        follower.log_store.stick()
+        follower.stall_log()
         world.heal()
-        world.until(lambda: follower.store.finished == 1)
+        world.until(follower.snapshot_store.newest)
         world.advance(0.01)
-        disk = world.disks[follower.name]
-        assert disk.previous_index < disk.snapshots[-1][0].last_index
+        published = follower.snapshot_store.newest().last_index
+        assert follower.durable().previous_index < published
         again = recovered(world, follower.name)
-        assert again.raft.log.previous_index == disk.snapshots[-1][0].last_index
+        assert again.raft.log.previous_index == published
         world.advance(0.05)
-        assert disk.previous_index == disk.snapshots[-1][0].last_index
+        assert follower.durable().previous_index == published
         world.settle()
         world.check_equal()
 
@@ -206,7 +236,7 @@ def test_s12_a_disk_that_fails_under_a_snapshot_ends_the_node() -> None:
     with World(seed=7, options=SMALL) as world:
         leader = world.active_leader()
         error = StorageError("fsync failed")
-        leader.store.fails = error
+        fail_snapshots(leader, error)
         requests = world.submit(leader, *[f"op{number}" for number in range(30)])
         world.until(leader.loop.failed.done)
         assert leader.loop.failed.result() is error
@@ -231,12 +261,12 @@ def test_s41_whatever_raises_in_the_work_with_snapshots_ends_the_node_loudly(whe
         leader, follower = left_behind(world)
         giving: dict[str, tuple[object, str]] = {
             "capture": (leader.applier, "capture"),
-            "write": (leader.store, "write"),
+            "write": (leader.snapshot_store, "write"),
             "taken": (leader.loop.snapshots, "_taken"),
-            "read": (leader.store, "read"),
+            "read": (leader.snapshot_store, "read"),
         }
         taking: dict[str, tuple[object, str]] = {
-            "store": (follower.store, "store_chunk"),
+            "store": (follower.snapshot_store, "store_chunk"),
             "prepare": (follower.applier, "prepare"),
             "adopt": (follower.applier, "adopt"),
             "observer": (follower.service, "restored"),
@@ -256,17 +286,17 @@ def test_s11_without_room_for_a_snapshot_the_node_serves_on_and_tries_again() ->
     with World(seed=8, options=SMALL) as world:
         leader = world.active_leader()
         for node in world.up():
-            node.store.fails = StorageFull("no space left")
+            fail_snapshots(node, StorageFull("no space left"))
         for start in range(0, 60, 5):
             work(world, leader, start, 5)
         assert leader.leads
         assert len(world.logged("snapshot not taken")) > 2
         assert leader.raft.log.previous_index == 0
         for node in world.up():
-            node.store.fails = None
+            fail_snapshots(node, None)
         world.advance(2 * ELECTION_S)
         work(world, leader, 60, 1)
-        world.until(lambda: leader.store.written == 1)
+        world.until(lambda: len(kept(leader)) == 1)
         world.until(lambda: leader.raft.log.previous_index > 0)
 
 
@@ -277,17 +307,18 @@ def test_s11_s33_a_snapshot_that_arrives_damaged_or_finds_no_room_is_sent_anew(t
         before = follower.machine.state_hash()
         network = Network(world)
         if trouble == "damaged":
-            follower.store.damages = 1
+            damage_next_chunk(follower)
         else:
-            follower.store.fails = StorageFull("no space left")
+            fail_snapshots(follower, StorageFull("no space left"))
         world.heal()
         logged = "snapshot damaged on its way" if trouble == "damaged" else "snapshot not stored"
         world.until(lambda: world.logged(logged))
         assert follower.machine.state_hash() == before
-        assert not world.disks[follower.name].snapshots
-        follower.store.fails = None
+        assert not kept(follower)
+        if trouble == "full":
+            fail_snapshots(follower, None)
         world.settle()
-        assert follower.store.finished == 1
+        assert follower.installed == 1
         assert len(network.snapshots_begun()) >= 2
         assert leader.leads
         world.check_equal()
@@ -300,14 +331,12 @@ def test_a_snapshot_that_is_not_kept_any_more_is_replaced_by_the_newest() -> Non
         world.heal()
         world.until(lambda: follower.raft.incoming is not None and follower.raft.incoming.offset)
         first = network.snapshots_begun()[0]
-        world.disks[leader.name].snapshots = [
-            (snapshot, contents) for snapshot, contents in world.disks[leader.name].snapshots if snapshot != first
-        ]
+        leader.host.disk.unlink(leader.snapshot_store._files.pop(first).path)
         work(world, leader, 200, 30)
         world.settle()
         begun = network.snapshots_begun()
         assert begun[-1].last_index > first.last_index
-        assert follower.store.finished == 1
+        assert follower.installed == 1
         world.check_equal()
 
 
@@ -316,16 +345,16 @@ def test_two_snapshots_that_are_complete_within_one_turn_are_both_taken_in() -> 
     where its loop is held up, it hears of both at once."""
     with World(seed=15, options=SMALL) as world:
         leader, follower = left_behind(world, count=80)
-        (older, its_contents), (newer, contents) = world.disks[leader.name].snapshots
+        (older, its_contents), (newer, contents) = kept(leader)
         assert follower.raft.commit_index < older.last_index
         jobs: list[tuple[Callable[[], object], Completion]] = []
-        follower.runner.run = lambda work, done: jobs.append((work, done))  # type: ignore[method-assign]
+        follower.runners["snapshots"].run = lambda work, done: jobs.append((work, done))  # type: ignore[method-assign]
         term = leader.raft.current_term
         for label, data in ((older, its_contents), (newer, contents)):
             follower.loop.receive(leader.name, InstallSnapshot(term, label, 0, data, 1))
         world.until(lambda: len(jobs) == 2)
         for work_, done in jobs:
-            follower.process.call_soon(done, work_(), None)
+            follower.process.loop.call_soon(done, work_(), None)
         world.until(lambda: follower.applier.last_applied == newer.last_index)
         assert not follower.loop.failed.done()
         world.heal()
@@ -338,19 +367,19 @@ def test_s36_whoever_leads_no_more_sends_no_part_that_was_still_being_read() -> 
     with World(seed=16, options=SMALL) as world:
         leader, follower = left_behind(world)
         network = Network(world)
-        leader.runner.delay_s = 0.1 * ELECTION_S
+        leader.delay("snapshots", 0.1 * ELECTION_S)
         world.heal()
         world.until(lambda: follower.raft.incoming is not None and follower.raft.incoming.offset)
-        world.until(lambda: bool(leader.runner._jobs))
+        world.until(lambda: bool(leader.runners["snapshots"].busy))
         leader.loop.step_down("test")
         world.until(lambda: not leader.leads)
         network.seen.clear()
-        world.until(lambda: not leader.runner._jobs)
+        world.until(lambda: not leader.runners["snapshots"].busy)
         world.advance(HEARTBEAT_S)
         assert not [
             each for _, source, _, each in network.seen if source == leader.name and isinstance(each, InstallSnapshot)
         ]
-        leader.runner.delay_s = 0.002
+        leader.delay("snapshots", 0.002)
         world.settle()
         world.check_equal()
 
@@ -368,7 +397,7 @@ def test_s55_a_snapshot_of_a_later_version_stops_the_node_with_the_state_that_it
         world.until(follower.loop.failed.done)
         assert isinstance(follower.loop.failed.result(), StorageFormatUnknown)
         assert (follower.machine.state_hash(), follower.applier.last_applied) == (before, applied)
-        assert world.disks[follower.name].previous_index == 0, "the log is as it was"
+        assert follower.durable().previous_index == 0, "the log is as it was"
         work(world, leader, 100, 3)
 
 
@@ -394,7 +423,7 @@ def test_s44_those_who_wait_for_what_came_as_a_snapshot_hear_of_it() -> None:
         assert done not in waiting.answers
         assert lost not in waiting.answers
         world.heal()
-        world.until(lambda: old.store.finished == 1)
+        world.until(lambda: old.installed == 1)
         world.until(lambda: done in waiting.answers and lost in waiting.answers)
         assert waiting.only(done).status == AnswerStatus.DONE
         assert waiting.only(lost).status == AnswerStatus.UNKNOWN

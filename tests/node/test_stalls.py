@@ -23,7 +23,7 @@ def test_s07_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
     with World(seed=7) as world:
         old = world.active_leader()
         world.done(old, "before")
-        old.log_store.stick()
+        old.stall_log()
         waiting = world.submit(old, "a", "b") + world.submit(old, "c", wait=Wait.COMMITTED)
         world.advance(0.05)
         new = world.active_leader(other_than=old.name, within_s=5 * ELECTION_S)
@@ -38,7 +38,7 @@ def test_s07_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
         world.advance(5 * ELECTION_S)
         assert len(old.resource.batches) == sent
         assert len(old.loop.waiters) == 0
-        old.log_store.unstick()
+        old.resume_log()
         world.settle()
         world.check_equal()
         world.check_store()
@@ -48,10 +48,10 @@ def test_s07_short_stall_costs_no_leadership() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         term = leader.raft.current_term
-        leader.log_store.stick()
+        leader.stall_log()
         requests = world.submit(leader, "a")
         world.advance(0.3 * ELECTION_S)
-        leader.log_store.unstick()
+        leader.resume_log()
         assert world.answer(requests[0]).status == AnswerStatus.DONE
         world.advance(2.0)
         assert leader.leads
@@ -120,14 +120,14 @@ def test_s12_failed_storage_ends_the_node_and_its_waiters_hear_unknown() -> None
         leader.resource.hold_before = True
         done = world.submit(leader, "committed")
         world.until(lambda: leader.resource.held)
-        leader.log_store.stick()
+        leader.stall_log()
         waiting = world.submit(leader, "a") + world.submit(leader, "b", wait=Wait.COMMITTED)
         plain = world.propose(leader, b"entry")
         world.advance(0.01)
-        error = StorageError("fsync failed")
-        leader.log_store.fail(error)
+        leader.host.disk.fail("sync_data")
+        leader.resume_log()
         world.advance(0.01)
-        assert leader.loop.failed.result() is error
+        assert type(leader.loop.failed.result()) is StorageError
         for request in done + waiting + plain:
             assert world.connection.only(request).status == AnswerStatus.UNKNOWN
         assert leader.effects.token is None
@@ -184,7 +184,7 @@ def _transport(world: World, node: Any) -> None:
 
 
 def _log_store(world: World, node: Any) -> None:
-    node.log_store.append = _raise
+    node.writer.append = _raise
 
 
 def _connection(world: World, node: Any) -> None:
@@ -328,7 +328,7 @@ def test_what_waits_for_writes_is_bounded_in_bytes() -> None:
     with World(ResourceSpec(), seed=13) as world:
         leader = world.active_leader()
         limit = leader.raft.options.uncommitted_bytes_max
-        leader.log_store.stick()
+        leader.stall_log()
         for name in ("first", "second"):
             world.submit(leader, name)
             world.advance(0.002)
@@ -340,7 +340,7 @@ def test_what_waits_for_writes_is_bounded_in_bytes() -> None:
         refused = [request for request in requests if request in world.connection.answers]
         assert {world.connection.only(request).code for request in refused} == {"BUSY"}
         assert 3 <= len(refused) <= 5
-        leader.log_store.unstick()
+        leader.resume_log()
         world.until(lambda: world.answered(requests), within_s=10.0)
 
 

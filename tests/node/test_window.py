@@ -87,7 +87,7 @@ def test_s29_a_node_that_still_applies_what_it_has_on_disk_does_not_say_that_its
         world.settle()
         world.crash(follower.name)
         again = world.start(follower.name)
-        again.entry_runner.delay_s = 0.4
+        again.delay("entries", 0.4)
         world.until(lambda: again.raft.leader, what="the leader is heard")
         world.advance(0.1)
         assert again.raft.commit_index == leader.raft.commit_index > again.applier.last_applied + 20
@@ -107,7 +107,7 @@ def test_s54_a_leader_that_still_applies_what_it_has_on_disk_starts_no_effect() 
             world.crash(name)
         nodes = [world.start(name) for name in world.voters]
         for node in nodes:
-            node.entry_runner.delay_s = 0.4
+            node.delay("entries", 0.4)
         world.until(lambda: any(node.leads for node in nodes), what="somebody leads")
         leader = next(node for node in nodes if node.leads)
         connection = FakeConnection()
@@ -137,7 +137,7 @@ def test_a_snapshot_is_taken_of_its_index_on_the_way_through_what_is_on_disk() -
         world.crash(follower.name)
         again = world.start(follower.name)
         label = again.raft.commit_index
-        again.entry_runner.delay_s = 0.05
+        again.delay("entries", 0.05)
         work(world, leader, 60, 10)
         world.until(lambda: again.raft.snapshot is not None, what="a snapshot")
         assert again.raft.snapshot is not None
@@ -168,12 +168,12 @@ def test_a_received_snapshot_overtakes_what_is_read_and_what_was_to_be_taken() -
             work(world, leader, start, 5)
         world.until(lambda: leader.raft.log.previous_index > 50, what="compacted")
         again = world.start(follower.name)
-        again.entry_runner.delay_s = 1.0
+        again.delay("entries", 1.0)
         seen: list[object] = []
         feed = again.loop.feed
         again.loop.feed = lambda event: (seen.append(event), feed(event))[1]  # type: ignore[method-assign, func-returns-value]
         world.until(lambda: again.applier.last_applied > 50, within_s=30.0, what="restored")
-        assert again.store.finished == 1
+        assert again.installed == 1
         assert any(isinstance(event, SnapshotNotTaken) for event in seen)
         world.settle()
         world.check_equal()

@@ -1,60 +1,32 @@
-"""A cluster of whole nodes in one process, on virtual time, under one seed.
+"""Scripted tests on the simulator of ``jepsen.sim``.
 
-Everything of a node is real but its disk, its network, its clock and the outside resource:
-:class:`~tests.node.process.ProcessLoop` lets a test pause a process or kill it, and the seed is the
-bug report.
+Every delay is fixed, a test sends requests straight to a node, and a failed node stays around to be inspected.
 """
 
 from __future__ import annotations
 
-import asyncio
-import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from structlog.testing import capture_logs
 
+from fencepost.jepsen.sim import node as sim_node
+from fencepost.jepsen.sim import resource as sim_resource
 from fencepost.jepsen.sim.memory_resource import Effect, FakeResource, MemoryStore
-from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.core.entry import EntryKind
+from fencepost.jepsen.sim.process import Process
+from fencepost.jepsen.sim.processes import Processes
+from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.core.events import Role
-from fencepost.raft.core.messages import Message
-from fencepost.raft.core.options import MILLISECOND, Options
-from fencepost.raft.core.step import Raft
-from fencepost.raft.effects.coordinator import EffectsCoordinator
+from fencepost.raft.core.messages import Message, PreVote
+from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from fencepost.raft.effects.runtime import LocalRuntime
-from fencepost.raft.node.admin.commands import CommandCalls
-from fencepost.raft.node.admin.members import MemberCalls
-from fencepost.raft.node.admin.queries import NodeQueries
-from fencepost.raft.node.admin.transfer import HandoverCalls
-from fencepost.raft.node.apply.machines import Applier
-from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.raft.node.entries import EntryReading
-from fencepost.raft.node.events import RecentEvents
-from fencepost.raft.node.loop import RaftLoop
-from fencepost.raft.node.measures import NodeMeasures
-from fencepost.raft.node.service import ClientService
-from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.raft.outbox.codec import Command, Retention, encode
-from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import TERMINAL, Operation
 from fencepost.raft.ports import Answer, AnswerStatus, Guarantee, ProposeRequest, SubmitRequest, Wait
+from fencepost.storage.recovery import Recovered, load_log
 
-from .process import (
-    GatedResource,
-    ProcessLoop,
-    PrunableResource,
-    QueryableResource,
-    SimClock,
-    SimLogStore,
-    as_event_loop,
-    as_resource,
-)
-from .snapshot_parts import MemorySnapshotStore, NodeDisk, SimRunner
-from .virtual_time import VirtualTimeLoop
+from .gated_resource import GatedResource, PrunableResource, QueryableResource
 
 ELECTION_S = 0.3
 OPTIONS = Options(
@@ -64,10 +36,15 @@ ACTIVATION = ActivationPolicy()
 DISPATCH = DispatchPolicy()
 REMEMBER_ALL = Retention()
 POLICY = RetryPolicy(max_attempts=4, backoff_ns=50 * MILLISECOND, backoff_max_ns=2000 * MILLISECOND)
-
-
-def client_address(node: str) -> str:
-    return f"address-of-{node}"
+NETWORK = NetworkSettings(
+    delay_min_ns=MILLISECOND,
+    delay_spread_ns=0,
+    tail=0.0,
+    encoded=0.0,
+    ping_timeout_ns=0,
+    backoff_max_ns=20 * MILLISECOND,
+)
+DISK = DiskSettings(sync_min_ns=MILLISECOND, sync_spread_ns=0, tail=0.0, segment_bytes=64 * 1024)
 
 
 class FakeConnection:
@@ -130,7 +107,7 @@ class ResourceSpec:
         self._batch_limit = batch_limit
         self._concurrency = concurrency
 
-    def make(self, process: ProcessLoop) -> GatedResource:
+    def make(self, process: Process) -> GatedResource:
         inner = FakeResource(
             self.name,
             self._effects,
@@ -145,121 +122,37 @@ class ResourceSpec:
         return gated
 
 
-class SimTransport:
-    """``ports.Transport``: ordered on each link, as a stream is; lossy where the world says so."""
+class SimNode(sim_node.SimNode):
+    def start(self) -> None:
+        self.installed = 0
+        """Snapshots received from a leader."""
+        finish = self.snapshot_store.finish
 
-    def __init__(self, world: World, source: str) -> None:
-        self._world = world
-        self._source = source
+        def counted(snapshot) -> bool:
+            complete = finish(snapshot)
+            self.installed += complete
+            return complete
 
-    def send(self, to: str, message: Message) -> None:
-        self._world.carry(self._source, to, message)
+        self.snapshot_store.finish = counted
+        super().start()
 
+    def _connect_resources(self) -> dict[str, GatedResource]:
+        return {spec.name: spec.make(self.process) for spec in self._world.specs}
 
-class SimNode:
-    """One process of a node, from start to death."""
+    def stall_log(self) -> None:
+        self.writer.thread.set_stopped(True)
 
-    def __init__(self, world: World, name: str, boot: int) -> None:
-        self.name = name
-        self.boot = boot
-        self._world = world
-        self.process = ProcessLoop(world.loop)
-        loop = as_event_loop(self.process)
-        self.clock = SimClock(world.loop, offset_ns=world.random.randint(0, 1 << 40))
-        self.clock.skew_ns = world.skews.get(name, 0)
-        self.disk = world.disks[name]
-        self.log_store = SimLogStore(self.disk, world.loop, self.process)
-        self.store = MemorySnapshotStore(self.disk)
-        snapshot = self.store.newest()
-        entries, older = self.disk.recover(world.options.window_entries, world.options.window_bytes)
-        self.raft = Raft(
-            node_id=name,
-            configuration=Configuration(world.voters if name in world.voters else ()),
-            hard_state=self.disk.hard_state,
-            entries=entries,
-            commit_index=self.disk.commit_index,
-            options=world.options,
-            between=world.random.randint,
-            now=self.clock.monotonic_ns(),
-            snapshot=snapshot,
-            previous_index=self.disk.previous_index,
-            previous_term=self.disk.previous_term,
-            older=older,
-        )
-        self.machine = OutboxMachine()
-        self.plain = PlainLog()
-        self.applier = Applier({EntryKind.OUTBOX: self.machine, EntryKind.EMBEDDED: self.plain})
-        self.loop = RaftLoop(
-            raft=self.raft, log_store=self.log_store, applier=self.applier, clock=self.clock, loop=loop
-        )
-        if snapshot is not None:
-            self.applier.adopt(self.applier.prepare(self.store.contents(snapshot)), snapshot.last_index)
-        self.loop.transport = SimTransport(world, name)
-        self.runner = SimRunner(self.process)
-        self.loop.snapshots = SnapshotKeeper(
-            store=self.store,
-            applier=self.applier,
-            runner=self.runner,
-            loop=self.loop,
-            send=self.loop.transport.send,
-        )
-        self.entry_runner = SimRunner(self.process)
-        self.loop.entries = EntryReading(store=self.log_store, runner=self.entry_runner, loop=self.loop)
-        self.resources = {spec.name: spec.make(self.process) for spec in world.specs}
-        self.runtime = LocalRuntime(loop)
-        self.effects = EffectsCoordinator(
-            node_id=name,
-            holder=f"{name}/{boot}",
-            incarnation=world.incarnation,
-            node_loop=self.loop,
-            machine=self.machine,
-            resources={key: as_resource(resource) for key, resource in self.resources.items()},
-            policies={spec.name: spec.policy for spec in world.specs},
-            activation_policies={spec.name: spec.activation for spec in world.specs},
-            dispatch_policies={spec.name: spec.dispatch for spec in world.specs},
-            retention=world.retention,
-            runtime=self.runtime,
-            clock=self.clock,
-            randomness=world,
-            loop=loop,
-        )
-        self.events = RecentEvents(name, self.clock.time_ns, self.effects.stale_refusals)
-        self.measures = NodeMeasures(self.loop)
-        queries = NodeQueries(
-            loop=self.loop,
-            machine=self.machine,
-            identity={"node_id": name},
-            links=lambda: {peer: {"connected": True} for peer in world.disks if peer != name},
-            resources=self.effects.status,
-            waiting_reason=self.effects.waiting_reason,
-            leader_address=client_address,
-            addresses=self.addresses,
-            happened=self.events.since,
-        )
-        members = MemberCalls(self.loop, loop, leader_address=client_address, addresses=self.addresses)
-        self.handover = HandoverCalls(self.loop, loop, self.effects, leader_address=client_address)
-        commands = CommandCalls(
-            self.loop, loop, self.machine, lambda: self.effects.acting, leader_address=client_address
-        )
-        self.service = ClientService(
-            loop=self.loop,
-            machine=self.machine,
-            leader_address=client_address,
-            queries=queries.methods(),
-            slow_queries={
-                "resource.fences": self.effects.fences,
-                **members.methods(),
-                **self.handover.methods(),
-                **commands.methods(),
-            },
-        )
-        for observer in (self.effects, self.service, self.events, self.measures):
-            self.loop.observe(observer)
-        self.process.call_soon(self.loop.start)
+    def resume_log(self) -> None:
+        self.writer.thread.set_stopped(False)
 
-    def addresses(self) -> dict[str, str]:
-        """Where peers are reached: configured for those who were there from the beginning, else as they were added."""
-        return {name: f"{name}:7001" for name in self._world.voters} | dict(self.raft.configuration.addresses)
+    def delay(self, thread: str, seconds: float) -> None:
+        """Set how long each job of the ``log``, ``snapshots`` or ``entries`` thread takes."""
+        {"log": self.writer, **self.runners}[thread].duration_ns = lambda: round(seconds * SECOND)
+
+    def durable(self) -> Recovered:
+        """The log as it would be recovered after a power loss."""
+        disk, directory = self.host.disk.after_power_loss(), self.directory
+        return load_log(disk, directory.log_path, bytes.fromhex(directory.instance_id)).recovered
 
     @property
     def resource(self) -> GatedResource:
@@ -267,13 +160,13 @@ class SimNode:
 
     @property
     def leads(self) -> bool:
-        return not self.process.dead and not self.loop.failed.done() and self.raft.role is Role.LEADER
+        return super().leads and not self.loop.failed.done()
 
     def operation(self, operation_id: str) -> Operation:
         return self.machine.operations[operation_id]
 
 
-class World:
+class World(Processes):
     """Sync to use: ``advance`` runs everything that happens meanwhile."""
 
     def __init__(
@@ -282,62 +175,32 @@ class World:
         voters: tuple[str, ...] = ("n1", "n2", "n3"),
         seed: int = 0,
         options: Options = OPTIONS,
-        delay_s: float = 0.001,
-        incarnation: int = 1,
         skews: Mapping[str, int] | None = None,
         retention: Retention = REMEMBER_ALL,
     ) -> None:
-        self.retention = retention
-        self.random = random.Random(seed)
-        self.options = options
         self.voters = voters
-        self.incarnation = incarnation
-        self.skews = dict(skews or {})
         self.specs = specs or (ResourceSpec(),)
-        self.loop = VirtualTimeLoop()
-        self.disks = {name: NodeDisk() for name in voters}
-        self.delay_s = delay_s
-        self.blocked: set[tuple[str, str]] = set()
-        self.loss = 0.0
-        self.complaints: list[dict[str, Any]] = []
-        """What asyncio could only log: an exception in a callback that nobody saw."""
-        self.loop.set_exception_handler(lambda _, context: self.complaints.append(context))
-        self._capture = capture_logs()
-        self.logs = self._capture.__enter__()
-        self._arrives: dict[tuple[str, str], int] = {}
+        policies = [
+            sim_resource.ResourceSpec(spec.name, policy=spec.policy, activation=spec.activation, dispatch=spec.dispatch)
+            for spec in self.specs
+        ]
+        super().__init__(
+            seed, voters, options=options, resources=policies, network=NETWORK, disk=DISK, retention=retention
+        )
+        self._carry = self.network.carry
+        self.network.carry = lambda link, message: self.carry(link.source, link.to, message)
         self._request_id = 0
-        self._boots = dict.fromkeys(voters, 0)
         self.nodes: dict[str, SimNode] = {}
+        """The latest process of each node, dead or alive."""
         self.connection = FakeConnection()
-        for name in voters:
-            self.start(name)
-
-    def between(self, low: int, high: int) -> int:
-        """``ports.Randomness``."""
-        return self.random.randint(low, high)
-
-    def close(self) -> None:
-        """End the world. Fails on anything that was raised where nobody looked (S41)."""
-        for node in self.nodes.values():
-            self._kill(node)
-        tasks = asyncio.all_tasks(self.loop)
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            self.loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
-        self.loop.close()
-        assert not self.complaints, f"raised where nobody looked: {self.complaints}"
+        for name, skew_ns in (skews or {}).items():
+            self.hosts[name].jump(skew_ns)
 
     def __enter__(self) -> World:
+        self.logs = self._stack.enter_context(capture_logs())
+        for name in self.voters:
+            self.start(name)
         return self
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not None:
-            self.complaints.clear()
-        try:
-            self.close()
-        finally:
-            self._capture.__exit__(None, None, None)
 
     def logged(self, event: str) -> list[Any]:
         """The log lines of this kind so far."""
@@ -346,73 +209,51 @@ class World:
     # -- processes --------------------------------------------------------------------------------
 
     def start(self, name: str) -> SimNode:
-        self._boots[name] += 1
-        node = self.nodes[name] = SimNode(self, name, self._boots[name])
+        host = self.hosts[name]
+        node = host.node = self.nodes[name] = SimNode(self, host, Process(self.agenda, host.clock()))
+        node.start()
         return node
 
     def join(self, name: str) -> SimNode:
         """A new node that waits to be added to the cluster."""
-        self.disks[name] = NodeDisk()
-        self._boots[name] = 0
+        self._add_host(name, ())
+        self.names.append(name)
         return self.start(name)
 
     def crash(self, name: str, *, keep_some: bool = False) -> None:
-        """Kill the process. What it had already sent to a resource still arrives there, what it held does not."""
-        self._kill(self.nodes[name])
-        self.disks[name].crash(self.random.randint if keep_some else None)
-
-    def _kill(self, node: SimNode) -> None:
-        node.process.dead = True
-        if node.process.paused:
-            node.process.resume()
-        for resource in node.resources.values():
-            for gate in resource.held:
-                gate.cancel()
-
-    def pause(self, name: str) -> None:
-        self.nodes[name].process.pause()
-
-    def resume(self, name: str) -> None:
-        self.nodes[name].process.resume()
-
-    def up(self) -> list[SimNode]:
-        return [node for node in self.nodes.values() if not node.process.dead]
+        """Cut the power. With ``keep_some``, a running write may survive in part or in whole."""
+        self.cut_power(name, cut_at=0 if keep_some else 1, torn=keep_some)
 
     # -- network ----------------------------------------------------------------------------------
 
     def carry(self, source: str, to: str, message: Message) -> None:
-        node = self.nodes.get(to)
-        if node is None or (source, to) in self.blocked or self.random.random() < self.loss:
-            return
-        arrives = max(self.loop.now_ns + int(self.delay_s * 1e9), self._arrives.get((source, to), 0))
-        self._arrives[source, to] = arrives
-        self.loop.call_later(max(arrives - self.loop.now_ns, 0) / 1e9, self._deliver, source, node, message)
+        """Every message passes through here; a test may replace it."""
+        self._carry(self.network.link(source, to), message)
 
-    def _deliver(self, source: str, node: SimNode, message: Message) -> None:
-        if (source, node.name) not in self.blocked:
-            node.process.call_soon(node.loop.receive, source, message)
+    def cut(self, links: Iterable[tuple[str, str]]) -> None:
+        for source, to in links:
+            self.network.cut(source, to)
 
     def isolate(self, name: str) -> None:
-        for other in self.disks:
-            if other != name:
-                self.blocked |= {(name, other), (other, name)}
+        self.network.isolate(name)
 
     def heal(self) -> None:
-        self.blocked.clear()
+        self.network.heal()
 
     # -- time -------------------------------------------------------------------------------------
 
     def advance(self, seconds: float) -> None:
-        self.loop.advance(seconds)
+        self.run_for(round(seconds * SECOND))
 
     def until(self, holds: Callable[[], Any], *, within_s: float = 5.0, what: str = "it") -> None:
-        """Run until ``holds()`` is true. A command that is not there yet (KeyError) is not true yet."""
-
-        def look() -> Any:
+        """Run until ``holds()``, checked every millisecond. A KeyError, as for an unknown command, counts as false."""
+        deadline_ns = self.now_ns + within_s * SECOND
+        while True:
             with suppress(KeyError):
-                return holds()
-
-        self.loop.advance_until(look, within_s=within_s, what=what)
+                if holds():
+                    return
+            assert self.now_ns < deadline_ns, f"{what} did not come to hold within {within_s} virtual seconds"
+            self.advance(0.001)
 
     def leader(self, *, other_than: str = "", within_s: float = 5.0) -> SimNode:
         """A leader whose no-op is applied."""
@@ -436,12 +277,7 @@ class World:
         """A leader all of whose resources are active."""
 
         def active(node: SimNode) -> bool:
-            return (
-                node.leads
-                and not node.process.paused
-                and node.name != other_than
-                and all(each["activation"] == "active" for each in node.effects.status().values())
-            )
+            return node.active and node.running and node.name != other_than
 
         self.until(lambda: any(map(active, self.up())), within_s=within_s, what="an active leader")
         return next(node for node in self.up() if active(node))
@@ -454,9 +290,19 @@ class World:
             if node.leads:
                 break
             self.leader().loop.step_down("the test wants another leader")
-            node.process.call_soon(node.loop.campaign)
+            node.process.loop.call_soon(node.loop.campaign)
             self.advance(2 * ELECTION_S)
         return self.active_leader()
+
+    def reelect(self, leader: SimNode) -> None:
+        """Have the leader step down and win the next term: the other nodes' pre-votes are lost."""
+        term, carry = leader.raft.current_term, self.carry
+        self.carry = lambda source, to, sent: (
+            (source != leader.name and type(sent) is PreVote) or carry(source, to, sent)
+        )
+        leader.loop.step_down("test")
+        self.until(lambda: leader.leads and leader.raft.current_term > term)
+        self.carry = carry
 
     # -- clients ----------------------------------------------------------------------------------
 
@@ -481,7 +327,7 @@ class World:
         if at_once:
             node.service.submit(connection or self.connection, requests)
         else:
-            node.process.call_soon(node.service.submit, connection or self.connection, requests)
+            node.process.loop.call_soon(node.service.submit, connection or self.connection, requests)
         return [request.request_id for request in requests]
 
     def propose(self, node: SimNode, *data: bytes, connection: FakeConnection | None = None) -> list[int]:
@@ -489,12 +335,12 @@ class World:
         for item in data:
             self._request_id += 1
             requests.append(ProposeRequest(self._request_id, item))
-        node.process.call_soon(node.service.propose, connection or self.connection, requests)
+        node.process.loop.call_soon(node.service.propose, connection or self.connection, requests)
         return [request.request_id for request in requests]
 
     def call(self, node: SimNode, method: str, /, **parameters: Any) -> int:
         self._request_id += 1
-        node.process.call_soon(node.service.call, self.connection, self._request_id, method, parameters)
+        node.process.loop.call_soon(node.service.call, self.connection, self._request_id, method, parameters)
         return self._request_id
 
     def reply(self, node: SimNode, method: str, /, *, within_s: float = 5.0, **parameters: Any) -> Any:

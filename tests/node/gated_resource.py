@@ -1,0 +1,132 @@
+"""A resource whose calls a test can hold, fail and inspect one by one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from fencepost.jepsen.sim.memory_resource import FakeResource
+from fencepost.jepsen.sim.process import Process
+from fencepost.raft.core.token import FencingToken
+from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+
+
+class GatedResource:
+    """A resource as one process reaches it: with a way there and a way back that a test can block.
+
+    ``hold_before`` stops batches just before they are sent, ``hold_after`` the answers on their way
+    back: the effect has then happened.
+    """
+
+    def __init__(self, inner: FakeResource, process: Process, *, delay_s: float = 0.001) -> None:
+        self.inner = inner
+        self.process = process
+        self.delay_s = delay_s
+        self.hold_before = False
+        self.hold_after = False
+        self.held: list[asyncio.Future[None]] = []
+        self.claims_fail: BaseException | None = None
+        self.executes_fail: BaseException | None = None
+        """Raised in place of sending anything."""
+        self.hang_claims = False
+        self.watch: Callable[[FencingToken, Sequence[Attempt]], None] = lambda token, attempts: None
+        """Sees every batch as it is handed over; what it raises ends the node."""
+        self.running = 0
+        self.running_max = 0
+        self.batches: list[list[str]] = []
+        """Operation ids of every batch that was sent."""
+        self.sent_at: list[tuple[int, str]] = []
+        """(virtual nanoseconds, operation id) of every attempt that was sent."""
+        self.asked: list[tuple[str, int]] = []
+        """(operation id, last attempt) of every question about an operation."""
+        self.look: Callable[[Attempt], None] = lambda attempt: None
+        """Sees what every question is about."""
+        self.query_fails: BaseException | None = None
+        self.hang_queries = False
+        self.dedupes_by_place = False
+        self.refusal_tells = True
+        self.forgets: list[tuple[FencingToken, int]] = []
+        """(token, index below which) of every time it was to give up what it keeps."""
+        self.forget_fails: BaseException | None = None
+
+    name = property(lambda self: self.inner.name)
+    guarantee: Guarantee = property(lambda self: self.inner.guarantee)  # type: ignore[assignment]
+    effects: frozenset[str] = property(lambda self: self.inner.effects)  # type: ignore[assignment]
+    batch_limit: int = property(lambda self: self.inner.batch_limit)  # type: ignore[assignment]
+    concurrency: int = property(lambda self: self.inner.concurrency)  # type: ignore[assignment]
+    kind = "memory"
+
+    def release(self) -> None:
+        held, self.held = self.held, []
+        for waiting in held:
+            if not waiting.done():
+                waiting.set_result(None)
+
+    async def _travel(self, hold: bool) -> None:
+        if hold:
+            gate: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self.held.append(gate)
+            await gate
+        await asyncio.sleep(self.delay_s)
+
+    async def open(self) -> None:
+        pass
+
+    async def close(self) -> None:
+        pass
+
+    async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        await self._travel(self.hang_claims)
+        if self.claims_fail is not None:
+            raise self.claims_fail
+        result = await self.inner.claim(token, holder)
+        await self._travel(False)
+        return result
+
+    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        self.running += 1
+        self.running_max = max(self.running_max, self.running)
+        try:
+            self.watch(token, attempts)
+            await self._travel(self.hold_before)
+            if self.executes_fail is not None:
+                raise self.executes_fail
+            self.batches.append([attempt.operation_id for attempt in attempts])
+            self.sent_at.extend((self.process.agenda.now_ns, attempt.operation_id) for attempt in attempts)
+            result = await self.inner.execute(token, holder, attempts)
+            await self._travel(self.hold_after)
+            return result
+        finally:
+            self.running -= 1
+
+    async def fence(self) -> Fence | None:
+        await self._travel(False)
+        return await self.inner.fence()
+
+
+class QueryableResource(GatedResource):
+    """One that can be asked what has become of an operation."""
+
+    absence_is_final = True
+    """What a process of this world has sent has arrived before it can end."""
+
+    async def query(self, attempt: Attempt) -> Answered:
+        await self._travel(False)
+        self.asked.append((attempt.operation_id, attempt.number))
+        if self.hang_queries:
+            await asyncio.get_running_loop().create_future()
+        self.look(attempt)
+        if self.query_fails is not None:
+            raise self.query_fails
+        return await self.inner.query(attempt)
+
+
+class PrunableResource(GatedResource):
+    """One that gives up what the cluster has forgotten."""
+
+    async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
+        await self._travel(False)
+        self.forgets.append((token, below))
+        if self.forget_fails is not None:
+            raise self.forget_fails
+        return await self.inner.forget(token, holder, below, limit)
