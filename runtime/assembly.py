@@ -21,16 +21,17 @@ from ..raft.effects.coordinator import EffectsCoordinator
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime
 from ..raft.logs import get_logger
+from ..raft.node.admin.backup import BackupCalls
 from ..raft.node.admin.commands import CommandCalls
-from ..raft.node.admin.export import ReadingCalls
+from ..raft.node.admin.log import LogCalls
 from ..raft.node.admin.members import MemberCalls
 from ..raft.node.admin.queries import NodeQueries
-from ..raft.node.admin.transfer import HandoverCalls
+from ..raft.node.admin.transfer import TransferCalls
 from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.apply.machines import Applier
 from ..raft.node.command_log import CommandLog, Lines
-from ..raft.node.entries import EntryReading
 from ..raft.node.events import RecentEvents
+from ..raft.node.log_reader import LogReader
 from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
 from ..raft.node.runner import BlockingRunner
@@ -161,7 +162,7 @@ class AssembledNode:
         self.peers = PeerAddresses(self.raft, settings.peers, self.transport.set_peers)
         self.peers.warn()
         self.peers.follow()
-        self.entries = loop.entries = EntryReading(store=self.log_store, runner=ports.runner("entries"), loop=loop)
+        self.entries = loop.entries = LogReader(store=self.log_store, runner=ports.runner("entries"), loop=loop)
         self.snapshots = loop.snapshots = SnapshotKeeper(
             store=self.snapshot_store,
             applier=self.applier,
@@ -220,7 +221,7 @@ class AssembledNode:
         )
 
     def _service(self, ports: Ports) -> ClientService:
-        loop, timers, effects, options = self.loop, ports.event_loop, self.effects, self.settings.options
+        loop, effects, options = self.loop, self.effects, self.settings.options
         address = self.transport.client_address
         identity = {
             "node_id": self.identity.node_id,
@@ -246,15 +247,10 @@ class AssembledNode:
             disk=self.disk_status,
             happened=self.events.since,
         )
-        self.handover = HandoverCalls(loop, timers, effects, leader_address=address)
-        self.export = ReadingCalls(
-            loop,
-            timers,
-            ports.runner("reading"),
-            read_log=self.log_store.read,
-            identity=identity,
-            session_prefix=self.identity.process,
-            leader_address=address,
+        self.handover = TransferCalls(loop, effects, leader_address=address)
+        reader = ports.runner("reading")
+        self.export = BackupCalls(
+            loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
         return ClientService(
             loop=loop,
@@ -264,10 +260,11 @@ class AssembledNode:
             slow_queries={
                 "resource.fences": effects.fences,
                 **effects.modes.methods(),
-                **MemberCalls(loop, timers, leader_address=address, addresses=self._addresses).methods(),
+                **MemberCalls(loop, leader_address=address, addresses=self._addresses).methods(),
                 **self.handover.methods(),
                 **self.export.methods(),
-                **CommandCalls(loop, timers, self.machine, lambda: effects.acting, leader_address=address).methods(),
+                **LogCalls(loop, reader, self.log_store.read).methods(),
+                **CommandCalls(loop, self.machine, lambda: effects.acting, leader_address=address).methods(),
             },
         )
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ..raft import values
 from ..raft.core.options import SECOND
 from ..raft.node.command_log import Lines
-from ..raft.outbox.codec import canonical_json
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 
@@ -209,4 +209,4 @@ def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any]
     """
     described = {name: resource.definition() for name, resource in configuration.resources.items()}
     described.update(more or {})
-    return hashlib.blake2b(canonical_json(described), digest_size=8).hexdigest()
+    return hashlib.blake2b(values.encode(described), digest_size=8).hexdigest()

@@ -10,7 +10,7 @@ from ..raft.core.entry import Entry, Snapshot
 from ..raft.core.events import RoleChange
 from ..raft.core.step import Raft
 from ..raft.logs import get_logger
-from ..raft.node.observers import Onlooker
+from ..raft.node.observers import LoopObserver
 from ..transport.address import is_wildcard
 
 _LOG = get_logger("fencepost")
@@ -20,7 +20,7 @@ class PeersSetter(Protocol):
     def __call__(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None: ...
 
 
-class PeerAddresses(Onlooker):
+class PeerAddresses(LoopObserver):
     """Follows the configuration (``raft.node.observers.LoopObserver``) and has the transport follow it.
 
     The membership is the cluster's and not the file's (S57). The file's addresses come first, so that a

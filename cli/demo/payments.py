@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ...jepsen.cluster.local import until
+from ...raft import values
 from ...raft.core.errors import FencepostError
-from ...raft.outbox.codec import Command, canonical_json
+from ...raft.outbox.codec import Command
 from ...transport.client.api import Client
 
 RESOURCE = "ledger"
@@ -51,7 +52,7 @@ class Payment(NamedTuple):
 
     def command(self, effect: str) -> Command:
         body = {"account": self.account, "cents": self.cents, "memo": self.memo}
-        return Command(self.operation_id, RESOURCE, effect, "", canonical_json(body))
+        return Command(self.operation_id, RESOURCE, effect, "", values.encode(body))
 
 
 class Payments:

@@ -11,9 +11,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ...raft import values
 from ...raft.core.entry import Entry
 from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Command, canonical_json
+from ...raft.outbox.codec import Command
 from ...raft.ports import Guarantee
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Ledger
@@ -187,7 +188,7 @@ def keyed_call(row: Mapping[str, Any]) -> KeyedCall:
         FencingToken(int(incarnation), int(term)),
         row["holder"],
         row["replayed"],
-        canonical_json({"status": 201, "body": row["result"]}),
+        values.encode({"status": 201, "body": row["result"]}),
     )
 
 

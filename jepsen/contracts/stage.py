@@ -10,8 +10,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from ...raft import values
 from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Command, canonical_json, digest
+from ...raft.outbox.codec import Command, digest
 from ...raft.ports import Attempt, Guarantee
 from .node import RESOURCE, Node, Said, Word
 from .steps import Files, Stepper
@@ -122,7 +123,7 @@ class Stage:
         self, operation: str, index: int = 1, *, number: int = 1, lane: str = "", payload: Any = None
     ) -> Attempt:
         given = self.world.payload if payload is None else payload
-        data = given if isinstance(given, bytes) else canonical_json(given)
+        data = given if isinstance(given, bytes) else values.encode(given)
         command = Command(operation, RESOURCE, self.world.effect, lane, data)
         return Attempt(operation, index, 1, self.world.effect, lane, data, digest(command), number)
 

@@ -15,7 +15,7 @@ from ...raft.core.errors import FencepostError, Outcome, ResourceUnavailable
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.effects.handlers import Retryable
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...raft.effects.tenure import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
+from ...raft.effects.resource_session import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
 from ...raft.outbox.codec import Command, encode
 from ...raft.outbox.operation import Operation
 from ...raft.ports import Answer, Attempt, Guarantee, SubmitRequest, Wait

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..core.errors import FencepostError
@@ -27,38 +28,39 @@ _STATUSES = frozenset(AttemptStatus)
 _LOG = get_logger("fencepost.effects")
 
 
+@dataclass(slots=True, eq=False)
 class Batch:
-    """Attempts under way together."""
+    """The attempts of one ``execute`` call."""
 
-    __slots__ = (
-        "afterwards",
-        "attempts",
-        "beside",
-        "crashed",
-        "operations",
-        "outcomes",
-        "raised",
-        "released",
-        "unheard",
+    operations: list[Operation]
+    attempts: list[Attempt]
+    outcomes: list[AttemptOutcome] = field(default_factory=list)
+    beside: bool = False
+    """It runs without waiting for its dispatch entry. Stored, because a resource's guarantee can change meanwhile."""
+    raised: bool = False
+    """Its outcomes stand for an exception, which says nothing about earlier attempts."""
+    crashed: bool = False
+    """``execute`` raised something other than an outage, so retrying until the horizon would not help."""
+    afterwards: list[Callable[[], None]] = field(default_factory=list)
+    """Called once its outcomes are applied."""
+    released: bool = False
+    """Its lanes were released before its outcomes were committed."""
+    unheard: bool = False
+    """The resource did not answer, but will recognise a repeat."""
+
+
+def attempt_of(operation: Operation, number: int, age_ns: int = 0) -> Attempt:
+    return Attempt(
+        operation.operation_id,
+        operation.place,
+        operation.term,
+        operation.effect,
+        operation.lane,
+        operation.payload,
+        operation.digest,
+        number,
+        age_ns,
     )
-
-    def __init__(self, operations: list[Operation], attempts: list[Attempt]) -> None:
-        self.operations = operations
-        self.attempts = attempts
-        self.outcomes: list[AttemptOutcome] = []
-        self.beside = False
-        """It was executed beside its dispatch entry, and not after it. A resource may learn between the two
-        what it can promise."""
-        self.raised = False
-        """Its outcomes stand for an exception, which says nothing about earlier attempts."""
-        self.crashed = False
-        """``execute`` raised something other than an outage, so retrying until the horizon would not help."""
-        self.afterwards: list[Callable[[], None]] = []
-        """Called once its outcomes are applied."""
-        self.released = False
-        """Its lanes went on before its outcomes were on record."""
-        self.unheard = False
-        """The resource has not answered, and recognises what it may have applied."""
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from ..core.errors import FenceError, Outcome, ResourceUnavailable
 from ..ports import Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, QueryableResource, Resource
 from .batch import checked_answer, is_definite, text_of
-from .bounds import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
+from .timeouts import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
 
 OUTAGES = (ResourceUnavailable, OSError)
 STRIKES = 3

@@ -17,27 +17,23 @@ from ..core.errors import FencepostError
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.token import FencingToken, token_json
 from ..logs import get_logger
-from ..outbox.codec import CANCEL, DISCARD, EXPIRY, REDRIVE, RESOLVE, OutcomeRow, Retention
-from ..outbox.machine import OutboxMachine, SubmitResult
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.codec import OutcomeRow, Retention
+from ..outbox.machine import OutboxMachine
+from ..outbox.operation import Operation, OperationState
 from ..ports import Clock, Fence, Randomness, Resource
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
-from .bounds import ANSWER_TIMEOUT_S, bounded
-from .dispatcher import Executions
-from .late import LateSuccesses
+from .context import EffectsContext, ManagedResource, NodeLoop
+from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .modes import ModeCalls, seen_json
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from .runtime import EffectsRuntime, GuardedRuntime
-from .tenure import NodeLoop, Tenure
+from .tenure import Tenure
+from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")
-
-
-WISHES = frozenset({CANCEL, REDRIVE, RESOLVE, DISCARD, EXPIRY})
-"""Kinds of entries that change a command by another way than through its dispatch."""
 
 
 class EffectsCoordinator:
@@ -63,16 +59,13 @@ class EffectsCoordinator:
     ) -> None:
         """``holder`` names this process uniquely, also across restarts of the same node. A resource
         without an activation policy has the default one: required."""
-        self._node_id = node_id
         self.holder = holder
         self._incarnation = incarnation
         self._node_loop = node_loop
         self._machine = machine
         self._resources = dict(resources)
-        self._policies = dict(policies)
         self._runtime = GuardedRuntime(runtime, node_loop.guarded)
         self._clock = clock
-        self._randomness = randomness
         self._loop = loop
         self._stages = StageClock()
         self._started_at = clock.monotonic_ns()
@@ -84,16 +77,35 @@ class EffectsCoordinator:
         """How many want nothing new to be started."""
         self._when_idle: list[Callable[[], None]] = []
         self._handing_over = False
-        self._activation_policies = {name: ActivationPolicy() for name in resources} | dict(activation_policies or {})
-        self._dispatch_policies = {name: DispatchPolicy() for name in resources} | dict(dispatch_policies or {})
-        self._retention = retention
         self._late = LateSuccesses()
-        self._hand_ons = dict.fromkeys(self._resources, 0)
         self.modes = ModeCalls(self._resources, self._runtime, self._authority)
         self.measures = {name: ResourceMeasures(clock.monotonic_ns) for name in self._resources}
-        self._executions = {name: Executions(measures) for name, measures in self.measures.items()}
         self.stale_refusals = dict.fromkeys(self._resources, 0)
-        """Times that a resource refused this node's token, since it started (requirement 102)."""
+        """Times that a resource refused this node's token, since it started."""
+        self._managed = {
+            name: ManagedResource(
+                resource,
+                policies[name],
+                (dispatch_policies or {}).get(name, DispatchPolicy()),
+                (activation_policies or {}).get(name, ActivationPolicy()),
+                self.measures[name],
+            )
+            for name, resource in resources.items()
+        }
+        self._context = EffectsContext(
+            node_id=node_id,
+            node_loop=node_loop,
+            machine=machine,
+            resources=self._managed,
+            retention=retention,
+            runtime=self._runtime,
+            clock=clock,
+            randomness=randomness,
+            loop=loop,
+            stale_refusals=self.stale_refusals,
+            late=self._late,
+            on_late=self._keep_late,
+        )
 
     # -- LoopObserver -----------------------------------------------------------------------------
 
@@ -101,28 +113,10 @@ class EffectsCoordinator:
         now = self._clock.monotonic_ns()
         if change.role is Role.LEADER:
             self._stages.reached("elect", now)
-            self._tenure = Tenure(
-                node_id=self._node_id,
-                token=FencingToken(self._incarnation, change.term),
-                holder=self.holder,
-                node_loop=self._node_loop,
-                machine=self._machine,
-                resources=self._resources,
-                policies=self._policies,
-                dispatch_policies=self._dispatch_policies,
-                retention=self._retention,
-                runtime=self._runtime,
-                clock=self._clock,
-                randomness=self._randomness,
-                loop=self._loop,
-                stages=self._stages,
-                stale_refusals=self.stale_refusals,
-                executions=self._executions,
-                activation_policies=self._activation_policies,
-                hand_ons=self._hand_ons,
-                late=self._late,
-                on_late=self._keep_late,
+            authority = Authority(
+                FencingToken(self._incarnation, change.term), self.holder, self._node_loop.holds_lease
             )
+            self._tenure = Tenure(self._context, authority, self._stages)
             if self._drains:
                 self._tenure.drain()
             return
@@ -137,33 +131,8 @@ class EffectsCoordinator:
             self._stages = StageClock()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        tenure = self._tenure
-        if tenure is None:
-            return
-        filled = tenure.entries_applied(entries[-1].index)
-        for entry, result in zip(entries, results, strict=True):
-            if type(result) is SubmitResult and not result.replayed and not result.reused:
-                operation = result.operation
-                if operation.deadline_ns:
-                    tenure.watch(operation)
-                if operation.resource not in filled:
-                    tenure.offer(operation)
-            elif type(result) is list and result and result[0].resource not in filled:
-                self._changed(tenure, entry.data[1], result)
-
-    @staticmethod
-    def _changed(tenure: Tenure, kind: int, operations: list[Operation]) -> None:
-        """Operations changed by an entry of that kind. What dispatch and outcome do is for the dispatcher to see,
-        unless they were another leader's."""
-        standing = kind in WISHES or tenure.has_standing
-        for operation in operations:
-            if kind == REDRIVE:
-                tenure.redriven(operation)
-            elif standing and (operation.state in TERMINAL or kind == RESOLVE):
-                # Whatever else is wanted of one that has not ended leaves it where it is in the queue.
-                tenure.changed(operation)
-            if operation.state is OperationState.IN_DOUBT:
-                tenure.in_doubt(operation)
+        if self._tenure is not None:
+            self._tenure.applied(entries, results)
 
     def before_turn_ends(self, now: int) -> None:
         tenure = self._tenure
@@ -173,7 +142,7 @@ class EffectsCoordinator:
         if wake_ns:
             self._arm_wake(wake_ns, self._node_loop.cluster_time_ns())
         if self._when_idle and tenure.idle:
-            self._tell_idle()
+            self._notify_idle()
 
     def restored(self, snapshot: Snapshot) -> None:
         pass  # Only a follower's state is replaced, and a follower holds no command.
@@ -194,8 +163,6 @@ class EffectsCoordinator:
     def stopped(self) -> None:
         if self._tenure is not None:
             self._revoke()
-        if self._wake_timer is not None:
-            self._wake_timer.cancel()
 
     # -- drain ------------------------------------------------------------------------------------
 
@@ -219,7 +186,7 @@ class EffectsCoordinator:
         self._drains += 1
         self._when_idle.append(when_idle)
         if self._tenure is None:
-            self._tell_idle()
+            self._notify_idle()
             return
         self._tenure.drain()
         self._node_loop.wake()
@@ -234,7 +201,7 @@ class EffectsCoordinator:
         if self._tenure is not None and not self._drains and not self._handing_over:
             self._tenure.resume()
 
-    def _tell_idle(self) -> None:
+    def _notify_idle(self) -> None:
         waiting, self._when_idle = self._when_idle, []
         for when_idle in waiting:
             when_idle()
@@ -257,7 +224,7 @@ class EffectsCoordinator:
                 "guarantee_reason": getattr(resource, "guarantee_reason", ""),
                 "effects": sorted(resource.effects),
                 "activation": ActivationState.FOLLOWER.value,
-                "required": self._activation_policies[name].required,
+                "required": self._managed[name].activation_policy.required,
                 "token": None,
                 "pending": len(self._machine.pending.get(name, ())),
                 "in_flight": 0,
@@ -283,9 +250,9 @@ class EffectsCoordinator:
             return ""
         if operation.not_before_ns > self._node_loop.cluster_time_ns():
             return "its time has not come"
-        seat = self._tenure.status(operation.resource)
-        if seat["activation"] != ActivationState.ACTIVE.value:
-            return f"resource {operation.resource!r} is {seat['activation']}: {seat['last_error']}".rstrip(": ")
+        status = self._tenure.status(operation.resource)
+        if status["activation"] != ActivationState.ACTIVE.value:
+            return f"resource {operation.resource!r} is {status['activation']}: {status['last_error']}".rstrip(": ")
         return ""
 
     def fences(self, parameters: dict[str, Any], reply: Callable[[Any, FencepostError | None], None]) -> None:
@@ -317,8 +284,6 @@ class EffectsCoordinator:
 
             self._runtime.run(ask, partial(answered, name))
 
-    # -- what people want -------------------------------------------------------------------------
-
     @property
     def acting(self) -> Tenure | None:
         """The tenure of this node, once everything that predecessors committed is applied here."""
@@ -348,7 +313,7 @@ class EffectsCoordinator:
         self._stages = StageClock()
         self._stages.start(self._clock.monotonic_ns())
         self._handing_over = False
-        self._tell_idle()
+        self._notify_idle()
 
     def _arm_wake(self, at_cluster_ns: int, now_cluster_ns: int) -> None:
         """A turn at the time of the next retry."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
 
 from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
 from ..logs import get_logger
@@ -12,28 +11,16 @@ from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.transitions import Verdict
-from ..ports import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Randomness, Resource
+from ..ports import AttemptOutcome, AttemptStatus, Guarantee
 from .authority import Authority
-from .batch import Batch, checked, in_parts, is_definite, text_of
+from .batch import Batch, attempt_of, checked, in_parts, is_definite, text_of
 from .blame import OUTAGES, Suspects, diagnose
-from .measures import ResourceMeasures
-from .policy import DispatchPolicy, OnDead, RetryPolicy, age_ns, judge
-from .proposing import Proposer, propose
+from .context import EffectsContext, ManagedResource
+from .policy import OnDead, age_ns, judge
+from .proposing import propose
 from .queue import DispatchQueue
-from .runtime import EffectsRuntime
 
 _LOG = get_logger("fencepost.effects")
-
-
-class Executions:
-    """``execute`` calls under way at one resource of this node, over all its tenures: an effect of an
-    earlier one may still hang when the same node leads again, and the resource counts calls, not terms."""
-
-    __slots__ = ("measures", "under_way")
-
-    def __init__(self, measures: ResourceMeasures) -> None:
-        self.under_way = 0
-        self.measures = measures
 
 
 class Dispatcher:
@@ -45,39 +32,27 @@ class Dispatcher:
 
     def __init__(
         self,
-        *,
-        resource: Resource,
+        context: EffectsContext,
+        managed: ManagedResource,
         authority: Authority,
-        proposer: Proposer,
-        runtime: EffectsRuntime,
-        cluster_time_ns: Callable[[], int],
-        time_uncertainty_ns: Callable[[], int],
-        randomness: Randomness,
-        policy: RetryPolicy,
-        dispatch_policy: DispatchPolicy,
-        executions: Executions,
         on_trouble: Callable[[BaseException], None],
-        on_late: Callable[[list[OutcomeRow]], None],
-        on_executed: Callable[[int], None],
+        on_success: Callable[[], None],
     ) -> None:
-        self._resource = resource
+        self._context = context
+        self._managed = managed
+        self._resource = resource = managed.resource
+        self._policy = managed.retry_policy
+        self._dispatch_policy = dispatch_policy = managed.dispatch_policy
+        self._proposer = context.node_loop
+        self._cluster_time_ns = context.node_loop.cluster_time_ns
         self._authority = authority
-        self._proposer = proposer
-        self._runtime = runtime
-        self._cluster_time_ns = cluster_time_ns
-        self._time_uncertainty_ns = time_uncertainty_ns
-        self._randomness = randomness
-        self._policy = policy
-        self._dispatch_policy = dispatch_policy
         self._on_trouble = on_trouble
-        self._on_late = on_late
-        self._on_executed = on_executed
-        self._queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
+        self._on_success = on_success
+        self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
         self._held: set[int] = set()
         """By index: what was asked to be cancelled. An effect that ran beside its dispatch could overtake that."""
         self._refused: set[int] = set()
         """By index: commands of earlier leaders that the resource has refused by itself, behind this one's claim."""
-        self._executions = executions
         self._executing = 0
         """Of ``executions``, those of this tenure."""
         self._running = 0
@@ -93,12 +68,6 @@ class Dispatcher:
     def in_flight(self) -> int:
         return sum(len(batch.operations) for batch in self._batches)
 
-    # -- filling ----------------------------------------------------------------------------------
-
-    def offer(self, operation: Operation) -> None:
-        """A command of this resource has become dispatchable."""
-        self._queue.offer(operation)
-
     def suspend(self) -> None:
         """Start nothing more. What is under way is judged by the resource's fence."""
         self._suspended = True
@@ -108,7 +77,7 @@ class Dispatcher:
         self.suspend()
         revoke = getattr(self._resource, "revoke", None)
         if revoke is not None:
-            self._runtime.run(partial(revoke, self._authority.token), self._revoked)
+            self._context.runtime.run(partial(revoke, self._authority.token), self._revoked)
 
     def _revoked(self, _: None, error: BaseException | None) -> None:
         if error is not None and self._executing:
@@ -120,7 +89,7 @@ class Dispatcher:
 
     @property
     def idle(self) -> bool:
-        return not self._running
+        return not self._running and not self._batches
 
     # -- dispatching ------------------------------------------------------------------------------
 
@@ -131,11 +100,11 @@ class Dispatcher:
         """
         if self._suspended:
             return 0
-        queue = self._queue
+        queue = self.queue
         if queue.is_empty:
             return 0  # Most turns of a leader end here, and this is asked in every one of them.
         queue.wake(self._cluster_time_ns())
-        others = self._executions.under_way - self._executing
+        others = self._managed.executing - self._executing
         while queue.has_ready and self._running + others < self._concurrency():
             if not self._authority.valid():
                 break
@@ -153,18 +122,8 @@ class Dispatcher:
 
     def _start(self, operations: list[Operation]) -> None:
         attempts = [
-            Attempt(
-                operation.operation_id,
-                operation.place,
-                operation.term,
-                operation.effect,
-                operation.lane,
-                operation.payload,
-                operation.digest,
-                operation.attempt + 1,
-                age_ns(operation, self._latest_time_ns(operation)) if operation.attempt else 0,
-            )
-            for operation in operations
+            attempt_of(each, each.attempt + 1, age_ns(each, self._latest_time_ns(each)) if each.attempt else 0)
+            for each in operations
         ]
         batch = Batch(operations, attempts)
         # The fence and the dedupe stand in the same step as the effect, so it may run beside
@@ -213,21 +172,21 @@ class Dispatcher:
                 return [outcome]
 
         def completed(outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
-            self._executions.measures.ended(begun_ns)
+            self._managed.measures.ended(begun_ns)
             self._executing -= 1
-            self._executions.under_way -= 1
+            self._managed.executing -= 1
             self._proposer.wake()
             self._executed(batch, outcomes, error)
 
         self._executing += 1
-        self._executions.under_way += 1
-        begun_ns = self._executions.measures.begun(batch.attempts)
-        self._runtime.run(execute, completed)
+        self._managed.executing += 1
+        begun_ns = self._managed.measures.begun(batch.attempts)
+        self._context.runtime.run(execute, completed)
 
     def _latest_time_ns(self, operation: Operation) -> int:
         """The time to check a horizon against: while clocks disagree, the later one is the safe one."""
         inherited = operation.term != self._authority.token.term
-        return self._cluster_time_ns() + (self._time_uncertainty_ns() if inherited else 0)
+        return self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
 
     def _why_not(self, operation: Operation) -> str:
         """Why an operation that may have been applied is not repeated; empty if it may be."""
@@ -255,7 +214,7 @@ class Dispatcher:
         assert outcomes is not None
         batch.outcomes = outcomes
         self._suspects.answered(batch.attempts, outcomes)
-        self._executions.measures.judged(outcomes)
+        self._managed.measures.judged(outcomes)
         if isinstance(error, ResourceUnavailable | FenceError):
             self._on_trouble(error)
         self._propose_outcomes(batch)
@@ -299,7 +258,7 @@ class Dispatcher:
                 guarantee=self._resource.guarantee,
                 policy=self._policy.of(operation.effect),
                 cluster_time_ns=now,
-                randomness=self._randomness,
+                randomness=self._context.randomness,
                 suspended=self._suspended,
                 unheard=batch.unheard or self._may_be_missing(operation, outcome, refusal_tells),
                 refusal_tells=refusal_tells,
@@ -310,7 +269,7 @@ class Dispatcher:
         entries = [Outcome(self._resource.name, self._authority.token, part) for part in in_parts(rows)]
         succeeded = sum(1 for outcome in batch.outcomes if outcome.status == AttemptStatus.SUCCEEDED)
         if succeeded:
-            self._on_executed(succeeded)
+            self._on_success()
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
         propose(self._proposer, *entries, applied=partial(self.finished, batch), failed=partial(self.late, batch))
         self._running -= 1
@@ -339,21 +298,13 @@ class Dispatcher:
             if outcome.status == AttemptStatus.SUCCEEDED
         ]
         if rows:
-            self._on_late(rows)
+            self._context.on_late(self._resource.name, self._authority.token, rows)
 
     def changed(self, operation: Operation) -> None:
         """A command of this resource has ended, or can be started again, by another way than through here."""
         if operation.state in TERMINAL:
             self._forget((operation,))
-        self._queue.changed(operation)
-
-    def died(self, operation: Operation) -> None:
-        """A command of this resource is a dead letter since before this tenure."""
-        self._queue.died(operation)
-
-    def redriven(self, operation: Operation) -> None:
-        """A dead letter of this resource is to be tried again."""
-        self._queue.redriven(operation)
+        self.queue.changed(operation)
 
     def hold(self, operation: Operation) -> None:
         """It is about to be cancelled: from now on its effect does not begin before its dispatch is committed."""
@@ -377,21 +328,13 @@ class Dispatcher:
         )
         then()
 
-    @property
-    def has_standing(self) -> bool:
-        """Whether a lane stands still for a head that cannot start, or for a dead letter."""
-        return self._queue.has_standing
-
-    def blocked_lanes(self) -> dict[str, Any]:
-        return self._queue.blocked_lanes()
-
     def _end(self, batch: Batch) -> None:
         self._running -= 1
         self._batches.discard(batch)
 
     def _release_lanes(self, batch: Batch) -> None:
         for lane in dict.fromkeys(operation.lane for operation in batch.operations if operation.lane):
-            self._queue.release_lane(lane, [])
+            self.queue.release_lane(lane, [])
         batch.released = True
 
     # -- what the log says ------------------------------------------------------------------------
@@ -423,15 +366,15 @@ class Dispatcher:
         for operation in batch.operations:
             open_still = operation.state not in TERMINAL
             if operation.state is OperationState.DEAD:
-                self._queue.died(operation)
+                self.queue.died(operation)
             if operation.lane:
                 returned = lanes.setdefault(operation.lane, [])
                 if open_still:
                     returned.append(operation)
             elif open_still:
-                self._queue.offer(operation)
+                self.queue.offer(operation)
         for lane, returned in lanes.items():
-            self._queue.release_lane(lane, returned)
+            self.queue.release_lane(lane, returned)
 
     def _forget(self, ended: Sequence[Operation]) -> None:
         for operation in ended:

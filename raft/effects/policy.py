@@ -111,7 +111,7 @@ def age_ns(operation: Operation, cluster_time_ns: int) -> int:
     return cluster_time_ns - began_ns(operation)
 
 
-HAND_ONS_MAX = 2
+STEP_DOWNS_MAX = 2
 """Times in a row that one process hands leadership on because of one resource. After that it is away
 for everybody, and a leader that serves the other resources is worth more than ever new elections."""
 

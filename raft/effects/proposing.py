@@ -31,7 +31,7 @@ def propose(
 
 @dataclass(slots=True)
 class _Sink:
-    """Implements ``raft.node.waiters.ProposalSink``."""
+    """Implements ``raft.node.waiters.proposals.ProposalSink``."""
 
     on_applied: Callable[[], None]
     on_failed: Callable[[], None]

@@ -7,14 +7,14 @@ there twice; what is in the log of the cluster is the record, and this is a view
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any
 
 from ..core.entry import Entry
 from ..logs import get_logger
 from ..outbox.operation import TERMINAL, Operation, OperationState
-from .observers import Onlooker
+from .loop import RaftLoop
+from .observers import LoopObserver
 
 LINES_A_TURN = 64
 """Written in one turn of the loop; what is behind them waits for the next one."""
@@ -25,7 +25,7 @@ LINES_A_SECOND = 100
 node feels. ``commands_left_out`` says how many had none."""
 LINES_AT_ONCE = 1000
 """So many after a quiet time."""
-TELL_NS = 10_000_000_000
+REPORT_INTERVAL_NS = 10_000_000_000
 """How often it is said how many were left out."""
 
 _LOG = get_logger("fencepost.commands")
@@ -41,18 +41,10 @@ class Lines(StrEnum):
     NONE = "none"
 
 
-class LoggingLoop(Protocol):
-    def now(self) -> int: ...
-
-    def holds_lease(self) -> bool: ...
-
-    def soon(self, callback: Callable[[], None]) -> None: ...
-
-
-class CommandLog(Onlooker):
+class CommandLog(LoopObserver):
     """Implements ``raft.node.observers.LoopObserver``."""
 
-    def __init__(self, loop: LoggingLoop, lines: Lines) -> None:
+    def __init__(self, loop: RaftLoop, lines: Lines) -> None:
         self._loop = loop
         self._lines = lines
         self._waiting: deque[dict[str, Any]] = deque()
@@ -60,7 +52,7 @@ class CommandLog(Onlooker):
         self._allowed = float(LINES_AT_ONCE)
         self._allowed_at = loop.now()
         self._left_out = 0
-        self._told_at = loop.now() - TELL_NS
+        self._reported_at = loop.now() - REPORT_INTERVAL_NS
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         lines = self._lines
@@ -85,7 +77,7 @@ class CommandLog(Onlooker):
         """As it is now: a person may give it another life before the line is written."""
         if len(self._waiting) >= WAITING_MAX or not self._within_bound(operation):
             self._left_out += 1
-            self._tell(self._loop.now())
+            self._report_skipped(self._loop.now())
             return
         self._waiting.append(line_of(operation))
         if not self._scheduled:
@@ -112,15 +104,15 @@ class CommandLog(Onlooker):
         self._allowed -= 1
         return True
 
-    def _tell(self, now: int) -> None:
-        if self._left_out and now - self._told_at >= TELL_NS:
+    def _report_skipped(self, now: int) -> None:
+        if self._left_out and now - self._reported_at >= REPORT_INTERVAL_NS:
             _LOG.info("commands_left_out", lines=self._left_out)
-            self._left_out, self._told_at = 0, now
+            self._left_out, self._reported_at = 0, now
 
     def stopped(self) -> None:
         while self._waiting:
             _write(self._waiting.popleft())
-        self._tell(self._told_at + TELL_NS)
+        self._report_skipped(self._reported_at + REPORT_INTERVAL_NS)
 
 
 def line_of(operation: Operation) -> dict[str, Any]:

@@ -10,12 +10,12 @@ from typing import Any
 
 from ..core.configuration import Configuration
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
-from .observers import Onlooker
+from .observers import LoopObserver
 
-HAPPENINGS_KEPT = 256
+RECENT_EVENTS_KEPT = 256
 
 
-class RecentEvents(Onlooker):
+class RecentEvents(LoopObserver):
     """Implements ``raft.node.observers.LoopObserver``."""
 
     def __init__(self, node_id: str, time_ns: Callable[[], int], stale_refusals: Mapping[str, int]) -> None:
@@ -25,7 +25,7 @@ class RecentEvents(Onlooker):
         self._time_ns = time_ns
         self._stale_refusals = stale_refusals
         self._refusals_seen = dict(stale_refusals)
-        self._happened: deque[dict[str, Any]] = deque(maxlen=HAPPENINGS_KEPT)
+        self._events: deque[dict[str, Any]] = deque(maxlen=RECENT_EVENTS_KEPT)
         self._number = 0
         self._term = 0
         self._role = Role.FOLLOWER
@@ -33,28 +33,28 @@ class RecentEvents(Onlooker):
 
     def since(self, number: int) -> list[dict[str, Any]]:
         """What happened after the one of that number, the oldest first."""
-        return [each for each in self._happened if each["number"] > number]
+        return [each for each in self._events if each["number"] > number]
 
-    def _happen(self, event: str, *, resource: str = "", **more: Any) -> None:
+    def _record(self, event: str, *, resource: str = "", **more: Any) -> None:
         self._number += 1
         row = {"number": self._number, "time_ns": self._time_ns(), "event": event, "node": self._node_id}
-        self._happened.append({**row, "term": self._term, "resource": resource or None, **more})
+        self._events.append({**row, "term": self._term, "resource": resource or None, **more})
 
     def role_changed(self, change: RoleChange) -> None:
         if self._role is Role.LEADER and change.role is not Role.LEADER:
-            self._happen("stopped-leading", reason=change.reason)
+            self._record("stopped-leading", reason=change.reason)
         self._term = change.term
         if change.role is Role.LEADER:
-            self._happen("leads", reason=change.reason)
+            self._record("leads", reason=change.reason)
         elif change.role is Role.CANDIDATE:
-            self._happen("campaigns", reason=change.reason)
+            self._record("campaigns", reason=change.reason)
         elif change.leader and change.leader != self._leader:
-            self._happen("follows", leader=change.leader)
+            self._record("follows", leader=change.leader)
         self._role = change.role
         self._leader = change.leader
 
     def configuration_changed(self, configuration: Configuration) -> None:
-        self._happen(
+        self._record(
             "members",
             voters=list(configuration.voters),
             outgoing=list(configuration.outgoing),
@@ -62,15 +62,15 @@ class RecentEvents(Onlooker):
         )
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
-        self._happen("hands-over", target=transfer.target)
+        self._record("hands-over", target=transfer.target)
 
     def transfer_ended(self, transfer: TransferEnded) -> None:
-        self._happen("keeps-leading", target=transfer.target, reason=transfer.reason)
+        self._record("keeps-leading", target=transfer.target, reason=transfer.reason)
 
     def before_turn_ends(self, now: int) -> None:
         if self._refusals_seen != self._stale_refusals:
             for resource, count in self._stale_refusals.items():
                 before = self._refusals_seen.get(resource, 0)
                 if count > before:
-                    self._happen("stale-refused", resource=resource, times=count - before)
+                    self._record("stale-refused", resource=resource, times=count - before)
             self._refusals_seen = dict(self._stale_refusals)

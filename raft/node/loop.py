@@ -8,12 +8,13 @@ many commands. No task, future or thread hop is spent on a single command.
 from __future__ import annotations
 
 import asyncio
-import functools
+from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, ParamSpec
 
 from ..core.configuration import Change
-from ..core.errors import FencepostError, StateDiverged, StorageError
+from ..core.errors import AcknowledgedLost, FencepostError, StateDiverged
 from ..core.events import (
     Accepted,
     Campaign,
@@ -29,6 +30,7 @@ from ..core.events import (
     StepDown,
     StorageFailed,
     Tick,
+    TransferBegun,
     TransferLeadership,
     Transition,
     Unreachable,
@@ -37,25 +39,29 @@ from ..core.messages import ClockQuery, ClockReading, Message, StateDigest
 from ..core.step import Raft
 from ..logs import get_logger
 from ..measures import Seconds
-from ..ports import Clock, LogStore
+from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
 from .apply.machines import Applier
+from .log_reader import LogReader
 from .observers import LoopObserver
-from .proposals import Gathering
-from .questions import STOPPED, ChangeQuestion, ChangeSink, Questions, TransferQuestion
-from .requests import ReadSink, TransferSink
-from .step_executor import EffectsCarrier
+from .proposal_buffer import Proposal, ProposalBuffer
+from .snapshots import SnapshotKeeper
+from .step_executor import StepExecutor
 from .timer import LoopTimer
-from .waiters import ProposalSink
+from .waiters.membership import ChangeSink, ChangeWaiter
+from .waiters.proposals import ProposalSink
+from .waiters.reads import ReadSink
+from .waiters.transfers import TransferSink
 
 _P = ParamSpec("_P")
 _LOG = get_logger("fencepost.node")
+_STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
 WRITES_UNDER_WAY_MAX = 2
 """Proposals wait while this many writes of the leader are under way (group commit)."""
 
 
-class RaftLoop(EffectsCarrier):
+class RaftLoop:
     """Owns the core, its timer, the writes under way and the waiters.
 
     ``transport`` and ``snapshots`` are set after construction because they need this object: as its
@@ -64,48 +70,83 @@ class RaftLoop(EffectsCarrier):
     """
 
     def __init__(
-        self,
-        *,
-        raft: Raft,
-        log_store: LogStore,
-        applier: Applier,
-        clock: Clock,
-        loop: asyncio.AbstractEventLoop,
+        self, *, raft: Raft, log_store: LogStore, applier: Applier, clock: Clock, loop: asyncio.AbstractEventLoop
     ) -> None:
-        super().__init__(raft, log_store, applier, clock, loop)
+        self.raft = raft
+        self.applier = applier
+        self.transport: Transport | None = None
+        self.snapshots: SnapshotKeeper | None = None
+        self.entries: LogReader | None = None
+        self.divergence: DivergenceWatch | None = None
+        self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
+        """Disconnects a peer, and gives it the error when it reconnects."""
+        self.stopped = False
         self.failed: asyncio.Future[BaseException] = loop.create_future()
+        self.event_loop = loop
+        self.executor = executor = StepExecutor(self, log_store, clock)
+        self.waiters, self.reads, self.transfers = executor.waiters, executor.reads, executor.transfers
+        self.cluster_time = executor.cluster_time
+        self._log_store = log_store
+        self._clock = clock
         self._inbox: list[Event] = []
-        self._gathering = Gathering()
-        self._questions = Questions(self.waiters, self.transfers, patience_ns=2 * raft.options.election_timeout)
+        self._buffer = ProposalBuffer()
+        self._admin_requests: deque[tuple[Callable[[], None], ChangeSink | TransferSink]] = deque()
         self._scheduled = False
-        self._stopped = False
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
-        self.divergence: DivergenceWatch | None = None
-        """Who hears the digests of others. Set like ``transport``; it observes this loop as well."""
+
+    # -- state ----------- -------------------------------------------------------------------------
+
+    def now(self) -> int:
+        return self._clock.monotonic_ns()
+
+    def cluster_time_ns(self) -> int:
+        """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
+        return self.cluster_time.now_ns()
+
+    def time_uncertainty_ns(self) -> int:
+        return self.cluster_time.uncertainty_ns
+
+    def leads_in(self, term: int) -> bool:
+        return self.raft.role is Role.LEADER and self.raft.current_term == term
+
+    def term_start_index(self) -> int:
+        return self.raft.term_start_index
+
+    def last_leader_contact_ns(self) -> int:
+        return max(self.raft.last_leader_contact, 0)
+
+    def stale_read_age_ns(self) -> int | None:
+        """How old the state here may be, nanoseconds, as far as this node knows; None if it knows nothing."""
+        if self.applier.last_applied < self.raft.apply_reported:
+            return None  # The rest is applied by and by.
+        return self.raft.stale_age(self._clock.monotonic_ns())
 
     # -- life -------------------------------------------------------------------------------------
 
     def observe(self, observer: LoopObserver) -> None:
-        self._observers.append(observer)
+        self.executor.observers.append(observer)
 
     def start(self) -> None:
-        self._log_store.start(self._on_durable, self._on_storage_failure)
+        # Called on the log store's thread: one hop per sync, however many entries it covered.
+        hop = self._call_threadsafe
+        self._log_store.start(partial(hop, self._durable), partial(hop, self.storage_failed))
         self.feed(Tick(self._clock.monotonic_ns()))
 
     def stop(self) -> None:
         """Stop acting. Idempotent. What is waiting hears ``unknown``, or that it was not begun."""
-        if self._stopped:
+        if self.stopped:
             return
-        self._stopped = True
+        self.stopped = True
         self._timer.cancel()
-        gathered = self._gathering.take()
         self._inbox = []
-        waiting = (self.waiters, self.reads, self.transfers, self._questions)
+        waiting = (self.waiters, self.reads, self.transfers)
         endings: list[Callable[[], None]] = [each.abandon for each in waiting]
-        endings += [functools.partial(sink.refused, keys, "NOT_LEADER", "") for sink, keys, _ in gathered.batches]
+        endings += [partial(sink.refused, _STOPPED) for _, sink in self._admin_requests]
+        self._admin_requests.clear()
+        endings += [partial(sink.refused, keys, "NOT_LEADER", "") for _, _, sink, keys in self._buffer.take()]
         # Last: they send the answers that the lines above have made.
-        endings += [observer.stopped for observer in self._observers]
+        endings += [observer.stopped for observer in self.executor.observers]
         for end in endings:
             try:
                 end()
@@ -123,14 +164,9 @@ class RaftLoop(EffectsCarrier):
 
     def end_diverged(self, error: StateDiverged) -> None:
         """This node must not act on its state any more: give up leadership, tell everybody, and end."""
-        if not self._stopped:
-            self._tell(self.raft.step(StepDown(self._clock.monotonic_ns(), "state diverged")))
+        if not self.stopped:
+            self.executor.notify(self.raft.step(StepDown(self._clock.monotonic_ns(), "state diverged")))
             self.fail(error)
-
-    @property
-    def stopped(self) -> bool:
-        """The node has failed or is closing; it makes no turn any more."""
-        return self._stopped
 
     @property
     def longest_lag_ns(self) -> int:
@@ -158,56 +194,56 @@ class RaftLoop(EffectsCarrier):
 
     def feed(self, event: Event) -> None:
         """Have the core take ``event`` in the next turn."""
-        if not self._stopped:
+        if not self.stopped:
             self._inbox.append(event)
-            self._wake()
+            self.wake()
 
     def receive(self, source: str, message: Message) -> None:
         if type(message) is StateDigest:
-            if self.divergence is not None and not self._stopped:
+            if self.divergence is not None and not self.stopped:
                 self.divergence.heard(source, message)
         elif type(message) is ClockQuery or type(message) is ClockReading:
-            if not self._stopped:
+            if not self.stopped:
                 self.cluster_time.receive(source, message)
-                if self._gathering.clients or self._gathering.internal:
-                    self._wake()
-        elif not self._stopped:
+                if self._buffer.clients or self._buffer.internal:
+                    self.wake()
+        elif not self.stopped:
             self._inbox.append(Receive(self._clock.monotonic_ns(), source, message))
             if not self._scheduled:
                 self._scheduled = True
-                self._loop.call_soon(self._run)
+                self.event_loop.call_soon(self._run)
 
     def unreachable(self, peer: str) -> None:
         self.feed(Unreachable(self._clock.monotonic_ns(), peer))
 
     def propose(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose entries for a client; ``sink`` hears what becomes of them, by ``keys`` (one an entry)."""
-        if self._stopped:
+        if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
-        elif self._gathering.client_bytes >= self.raft.options.uncommitted_bytes_max:
+        elif self._buffer.client_bytes >= self.raft.options.uncommitted_bytes_max:
             # What waits for writes under way is as little bounded as what waits for its commit.
             sink.refused(keys, "BUSY", "")
         else:
-            self._gathering.add(kind, data, sink, keys)
-            self._wake()
+            self._buffer.add(Proposal(kind, data, sink, keys))
+            self.wake()
 
     def propose_internal(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose entries of the leader's own, which finish what is in the log: never refused as BUSY."""
-        if self._stopped:
+        if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         else:
-            self._gathering.add_internal(kind, data, sink, keys)
-            self._wake()
+            self._buffer.internal.append(Proposal(kind, data, sink, keys))
+            self.wake()
 
     def read(self, sink: ReadSink, *, lease: bool = False) -> None:
         """A linearizable read, on any node (thesis section 6.4). All of one turn are confirmed together.
         ``lease``: without asking a quorum, where ``Options.lease_reads`` allows that."""
-        if self._stopped:
+        if self.stopped:
             sink.refused("")
         else:
             options = self.raft.options
             self.reads.ask(sink, lease=lease, expires_at=self._clock.monotonic_ns() + 4 * options.election_timeout)
-            self._wake()
+            self.wake()
 
     def change_configuration(
         self,
@@ -218,18 +254,19 @@ class RaftLoop(EffectsCarrier):
         unchecked: bool = False,
     ) -> None:
         """Change the members (thesis chapter 4); no changes ask for a joint configuration to be left."""
-        self._ask(ChangeQuestion(ChangeConfiguration(0, list(changes), transition, unchecked), sink))
+        event = ChangeConfiguration(0, list(changes), transition, unchecked)
+        self._request(partial(self._change, event, sink), sink)
 
     def transfer_leadership(self, target: str, sink: TransferSink) -> None:
         """Hand leadership to ``target``, or where it is empty to whoever has the most of the log."""
-        self._ask(TransferQuestion(TransferLeadership(0, target), sink))
+        self._request(partial(self._transfer, target, sink), sink)
 
-    def _ask(self, question: ChangeQuestion | TransferQuestion) -> None:
-        if self._stopped:
-            question.sink.refused(STOPPED)
+    def _request(self, begin: Callable[[], None], sink: ChangeSink | TransferSink) -> None:
+        if self.stopped:
+            sink.refused(_STOPPED)
         else:
-            self._questions.add(question)
-            self._wake()
+            self._admin_requests.append((begin, sink))
+            self.wake()
 
     def step_down(self, reason: str) -> None:
         self.feed(StepDown(self._clock.monotonic_ns(), reason))
@@ -239,37 +276,27 @@ class RaftLoop(EffectsCarrier):
 
     def holds_lease(self) -> bool:
         """Whether this node leads and a quorum has followed it within the election timeout."""
-        return not self._stopped and self.raft.holds_lease(self._clock.monotonic_ns())
-
-    def wake(self) -> None:
-        """Make a turn although nothing has arrived: an observer has something to do."""
-        self._wake()
+        return not self.stopped and self.raft.holds_lease(self._clock.monotonic_ns())
 
     def soon(self, callback: Callable[[], None]) -> None:
         """Call it in a turn of the event loop of its own; what it raises ends the node."""
-        self._loop.call_soon(self.guarded(callback))
+        self.event_loop.call_soon(self.guarded(callback))
 
-    def _wake(self) -> None:
-        if not self._scheduled and not self._stopped:
+    def wake(self) -> None:
+        """Schedule a turn."""
+        if not self._scheduled and not self.stopped:
             self._scheduled = True
-            self._loop.call_soon(self._run)
-
-    def _on_durable(self, sequence: int) -> None:
-        """On the log store's thread: one hop per sync, however many entries it covered."""
-        self._call_threadsafe(self._durable, sequence)
-
-    def _on_storage_failure(self, error: StorageError) -> None:
-        self._call_threadsafe(self.storage_failed, error)
+            self.event_loop.call_soon(self._run)
 
     def _call_threadsafe(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
-            self._loop.call_soon_threadsafe(callback, *arguments)
+            self.event_loop.call_soon_threadsafe(callback, *arguments)
         except RuntimeError:
             # The loop has been closed: the process is on its way out and nobody can be told.
             _LOG.debug("completion after the loop has closed")
 
     def _durable(self, sequence: int) -> None:
-        if self._stopped:
+        if self.stopped:
             return
         self._inbox.append(Durable(self._clock.monotonic_ns(), sequence))
         # At once rather than by call_soon: the answers that wait for this write are the hot path,
@@ -278,7 +305,7 @@ class RaftLoop(EffectsCarrier):
 
     def storage_failed(self, error: BaseException) -> None:
         """A write or sync has failed, of the log or of a snapshot: final for the process (S12)."""
-        if not self._stopped:
+        if not self.stopped:
             self.raft.step(StorageFailed(self._clock.monotonic_ns()))
             self.fail(error)
 
@@ -286,7 +313,7 @@ class RaftLoop(EffectsCarrier):
 
     def _run(self) -> None:
         self._scheduled = False
-        if self._stopped:
+        if self.stopped:
             return
         try:
             self._turn()
@@ -304,39 +331,39 @@ class RaftLoop(EffectsCarrier):
             for waiting in (self.waiters, self.reads, self.transfers):
                 waiting.expire(now)
         inbox, self._inbox = self._inbox, []
-        gathering, raft = self._gathering, self.raft
+        buffer, raft = self._buffer, self.raft
         step = raft.step
         for event in inbox:
             effects = step(event)
-            if type(event) is Durable and event.sequence > self._durable_sequence:
-                self._durable_sequence = event.sequence
-            self._carry_out(effects)
+            if type(event) is Durable and event.sequence > self.executor.durable_sequence:
+                self.executor.durable_sequence = event.sequence
+            self.executor.execute(effects)
             if type(event) is SnapshotReceived and self.snapshots is not None:
                 self.snapshots.settled(event.snapshot)
-        if self._questions:
-            for effects in self._questions.put(step, self._clock.monotonic_ns()):
-                self._carry_out(effects)
+        while self._admin_requests:
+            begin, _ = self._admin_requests.popleft()
+            begin()
         reads = len(self.reads)
         if reads:
-            self._put_reads()
-        if gathering.clients and raft.is_busy:
-            gathering.refuse_clients("BUSY")
-        if self._held:
-            self._release()
+            self._confirm_reads()
+        if buffer.clients and raft.is_busy:
+            for proposal in buffer.take_clients():
+                proposal.sink.refused(proposal.keys, "BUSY", "")
+        self.executor.release()
         now = self._clock.monotonic_ns()
         if now >= self.cluster_time.poll_at:
             self.cluster_time.poll(now)
-        for observer in self._observers:
+        for observer in self.executor.observers:
             observer.before_turn_ends(now)
-        if (gathering.clients or gathering.internal) and not self._gathers() and not self._stopped:
+        if (buffer.clients or buffer.internal) and not self._proposals_wait() and not self.stopped:
             self._propose()
-        if not self._stopped:
+        if not self.stopped:
             deadline = raft.deadline()
             if reads or self.transfers:
                 deadline = min(deadline, self.reads.deadline(), self.transfers.deadline())
             self._timer.arm(deadline)
 
-    def _gathers(self) -> bool:
+    def _proposals_wait(self) -> bool:
         """Whether proposals wait. While writes are under way the next one gathers everything that arrives, so
         a busy node makes few large batches, and an idle one waits for nothing; each completion makes a turn.
         And once the target of a transfer was told to campaign, what this leader still has to finish waits
@@ -349,25 +376,46 @@ class RaftLoop(EffectsCarrier):
 
     def _propose(self) -> None:
         """Everything proposed in this turn, clients' and the leader's own, in one event: one write."""
-        batches, proposals, internal = self._gathering.take()
+        internal = bool(self._buffer.internal)
+        batches = self._buffer.take()
+        proposals = [(kind, item) for kind, data, _, _ in batches for item in data]
         effects = self.raft.step(Propose(self._clock.monotonic_ns(), self.cluster_time_ns(), proposals, internal))
         outcome = effects.proposed
         if isinstance(outcome, Accepted):
             index = outcome.first_index
-            for sink, keys, count in batches:
+            for _, data, sink, keys in batches:
                 self.waiters.add(sink, keys, index, outcome.term)
                 sink.accepted(keys, index, outcome.term)
-                index += count
+                index += len(data)
         elif isinstance(outcome, Refused):
-            for sink, keys, _ in batches:
+            for _, _, sink, keys in batches:
                 sink.refused(keys, outcome.code, outcome.leader)
-        self._carry_out(effects)
+        self.executor.execute(effects)
 
-    def _put_reads(self) -> None:
+    def _change(self, event: ChangeConfiguration, sink: ChangeSink) -> None:
+        effects = self.raft.step(event._replace(now=self.now()))
+        if isinstance(effects.proposed, Accepted):
+            self.waiters.add(ChangeWaiter(), (sink,), effects.proposed.first_index, effects.proposed.term)
+        else:
+            assert effects.proposed is not None
+            sink.refused(effects.proposed)
+        self.executor.execute(effects)
+
+    def _transfer(self, target: str, sink: TransferSink) -> None:
+        effects = self.raft.step(TransferLeadership(self.now(), target))
+        if isinstance(effects.transfer, TransferBegun):
+            # The new leader's first message may arrive after the transfer's own deadline.
+            self.transfers.begun(sink, effects.transfer.deadline + 2 * self.raft.options.election_timeout)
+        else:
+            assert isinstance(effects.transfer, Refused)
+            sink.refused(effects.transfer)
+        self.executor.execute(effects)
+
+    def _confirm_reads(self) -> None:
         for lease in (False, True):
             asked = self.reads.take_asked(lease)
             if asked:
-                self._carry_out(self.raft.step(Read(self._clock.monotonic_ns(), asked, lease)))
+                self.executor.execute(self.raft.step(Read(self._clock.monotonic_ns(), asked, lease)))
 
     # -- the timer --------------------------------------------------------------------------------
 

@@ -2,26 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..core.entry import Entry, EntryKind
 from ..core.events import Role, RoleChange, TransferBegun
 from ..measures import LEADERSHIP_BOUNDS_S, Seconds
-from ..outbox.codec import CANCEL, DISCARD, EXPIRY, REDRIVE, RESOLVE
+from ..outbox.codec import INTERVENTIONS
 from ..outbox.machine import SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
-from .observers import Onlooker
-
-if TYPE_CHECKING:
-    from .loop import RaftLoop
-
-DECISIONS = {CANCEL: "cancel", REDRIVE: "redrive", RESOLVE: "resolve", DISCARD: "discard", EXPIRY: "deadline"}
-"""By kind of entry: what changes a command by another way than through its attempts."""
+from .loop import RaftLoop
+from .observers import LoopObserver
 
 _ENDS = TERMINAL | {OperationState.IN_DOUBT}
 
 
-class NodeMeasures(Onlooker):
+class NodeMeasures(LoopObserver):
     """Implements ``raft.node.observers.LoopObserver``."""
 
     def __init__(self, loop: RaftLoop) -> None:
@@ -46,7 +41,7 @@ class NodeMeasures(Onlooker):
         """By resource and state: commands that have ended, or got in doubt, as applied here. A command that is given
         another life may end twice."""
         self.decisions: dict[tuple[str, str], int] = {}
-        """By resource and what was decided: commands that an entry of :data:`DECISIONS` has changed."""
+        """By resource and what was decided: commands that an entry of :data:`INTERVENTIONS` has changed."""
         self.transfers_begun = 0
         self._leader = ""
         self._role = Role.FOLLOWER
@@ -84,7 +79,7 @@ class NodeMeasures(Onlooker):
 
     def _count(self, entry: Entry, operations: list[Operation]) -> None:
         resource = operations[0].resource  # An entry is about one resource.
-        decision = DECISIONS.get(entry.data[1])
+        decision = INTERVENTIONS.get(entry.data[1])
         if decision is not None:
             key = (resource, decision)
             self.decisions[key] = self.decisions.get(key, 0) + len(operations)

@@ -10,57 +10,33 @@ from ..core.events import RoleChange, TransferBegun, TransferEnded
 
 
 class LoopObserver(Protocol):
-    """Called on the node's loop, within a turn. What it raises ends the node."""
-
-    def role_changed(self, change: RoleChange) -> None: ...
-
-    def applied(self, entries: list[Entry], results: list[Any]) -> None: ...
-
-    def restored(self, snapshot: Snapshot) -> None:
-        """The state machines were replaced: they are as they are after ``snapshot.last_index``, and what
-        lies between was not applied one by one."""
-
-    def configuration_changed(self, configuration: Configuration) -> None:
-        """Another configuration is in force. It may not be committed yet."""
-
-    def transfer_begun(self, transfer: TransferBegun) -> None:
-        """This leader is handing over: nothing new is to be begun."""
-
-    def transfer_ended(self, transfer: TransferEnded) -> None:
-        """It did not come to it, and this node leads on."""
-
-    def before_turn_ends(self, now: int) -> None:
-        """Called once at the end of every turn in which something happened."""
-
-    def stopped(self) -> None:
-        """The node has failed or is closing: give up every authority at once."""
-
-
-class Onlooker:
-    """A :class:`LoopObserver` that hears only what its class says: whatever it does not define does nothing."""
-
-    __slots__ = ()
+    """Called on the node's loop, within a turn. An exception stops the node. Subclasses override what they need."""
 
     def role_changed(self, change: RoleChange) -> None:
-        pass
+        return
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        pass
+        return
 
     def restored(self, snapshot: Snapshot) -> None:
-        pass
+        """A snapshot replaced the state machines. The entries it covers are not reported to :meth:`applied`."""
+        return
 
     def configuration_changed(self, configuration: Configuration) -> None:
-        pass
+        """A new configuration is in force. It may not be committed yet."""
+        return
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
-        pass
+        """This leader is transferring leadership: start no new work."""
+        return
 
     def transfer_ended(self, transfer: TransferEnded) -> None:
-        pass
+        """The transfer failed, and this node is still the leader."""
+        return
 
     def before_turn_ends(self, now: int) -> None:
-        pass
+        return
 
     def stopped(self) -> None:
-        pass
+        """The node has failed or is closing: give up all authority at once."""
+        return

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from ..core.errors import CommandInvalid, FencepostError, NotLeader
+from ..core.errors import CommandInvalid, NotLeader
 from .admin.calls import not_leader
 from .loop import RaftLoop
+from .runner import Completion
 
 T = TypeVar("T")
 
@@ -53,7 +55,7 @@ class LocalReads:
         """Call ``query()`` on the node's loop as soon as the state here is as ``consistency`` wants it, and
         then ``done(result, error)``: what it returned or raised, or :class:`NotLeader` if the state could not
         be confirmed in time. Nothing was done then; asking again is safe."""
-        asked = _Asked(query, done, self._leader_address)
+        asked = _PendingRead(query, done, self._leader_address)
         if consistency is Consistency.STALE:
             asked.ready()
         else:
@@ -85,18 +87,13 @@ class LocalReads:
         }
 
 
-class _Asked:
-    """One read that is waiting (``requests.ReadSink``)."""
+@dataclass(slots=True)
+class _PendingRead:
+    """A ``ReadSink`` that runs the query once the read is confirmed."""
 
-    def __init__(
-        self,
-        query: Callable[[], Any],
-        done: Callable[[Any, BaseException | None], None],
-        leader_address: Callable[[str], str],
-    ) -> None:
-        self._query = query
-        self._done = done
-        self._leader_address = leader_address
+    _query: Callable[[], Any]
+    _done: Completion
+    _leader_address: Callable[[str], str]
 
     def ready(self) -> None:
         result: Any = None
@@ -111,7 +108,7 @@ class _Asked:
         self._done(None, not_leader(leader, self._leader_address))
 
     def expired(self) -> None:
-        error: FencepostError = NotLeader(
+        error = NotLeader(
             "no quorum has confirmed in time that what this node knows is current",
             next_step="ask again or another node, or ask for what is here, however old: consistency=stale",
         )

@@ -16,11 +16,12 @@ from ..outbox.codec import PAYLOAD_BYTES_MAX, decode_submission, digest
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
-from .admin.calls import Query, SlowQuery, request_failure
-from .admin.router import CallDesk
+from .admin.calls import AdminCall, Query, request_failure
+from .admin.router import CallRouter
 from .loop import RaftLoop
-from .observers import Onlooker
+from .observers import LoopObserver
 from .reads import LocalReads
+from .waiters.proposals import ProposalSink
 
 PENDING_MAX = 200_000
 """Commands without an outcome that a node takes in; beyond it submissions are refused as BUSY. All of
@@ -42,7 +43,7 @@ class _DoneWaiter(NamedTuple):
     replayed: bool
 
 
-class ClientService(Onlooker):
+class ClientService(LoopObserver):
     """Turns client frames into proposals and applied entries into answers."""
 
     def __init__(
@@ -52,7 +53,7 @@ class ClientService(Onlooker):
         machine: OutboxMachine,
         leader_address: Callable[[str], str],
         queries: Mapping[str, Query],
-        slow_queries: Mapping[str, SlowQuery] | None = None,
+        slow_queries: Mapping[str, AdminCall] | None = None,
     ) -> None:
         """``leader_address(node_id)`` is where clients reach a node, as far as known, else ""."""
         self._loop = loop
@@ -60,13 +61,13 @@ class ClientService(Onlooker):
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
         """What an embedder reads his own state machines by."""
-        self.desk = CallDesk(self.reads, queries, slow_queries or {})
+        self.router = CallRouter(self.reads, queries, slow_queries or {})
         self._submissions = _SubmissionSink(self)
-        self._proposals = _ProposalAnswers(self)
+        self._proposals = _ClientSink(self)
         self._answers: dict[Connection, list[Answer]] = {}
         self._done_waiters: dict[int, list[_DoneWaiter]] = {}
         self._done_expire_at = 0
-        self._draining = False
+        self.draining = False
         self.replayed = 0
         """Submissions of a command that was known already, and that heard its answer or wait for it."""
         self.reused = 0
@@ -76,14 +77,9 @@ class ClientService(Onlooker):
 
     # -- RequestHandler ---------------------------------------------------------------------------
 
-    @property
-    def draining(self) -> bool:
-        """Nothing new is taken in any more."""
-        return self._draining
-
     def stop_admitting(self) -> None:
         """The node is going away: take nothing new in. Questions and replays are answered still."""
-        self._draining = True
+        self.draining = True
 
     def submit(self, connection: Connection, requests: list[SubmitRequest]) -> None:
         keys: list[_Key] = []
@@ -108,7 +104,7 @@ class ClientService(Onlooker):
                     data.append(body)
             except Exception as error:
                 self._failed(key, error, committed=operation is not None)
-        if keys and self._draining:
+        if keys and self.draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys and sum(map(len, self._machine.pending.values())) >= PENDING_MAX:
             self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"{PENDING_MAX} commands wait for their outcome")
@@ -129,14 +125,14 @@ class ClientService(Onlooker):
             else:
                 keys.append(_Key(connection, request_id, Wait.COMMITTED))
                 data.append(body)
-        if keys and self._draining:
+        if keys and self.draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
             self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
         self._turn_or_flush()
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
-        self.desk.call(connection, request_id, method, parameters)
+        self.router.call(connection, request_id, method, parameters)
 
     def closed(self, connection: Connection) -> None:
         self._answers.pop(connection, None)
@@ -325,47 +321,11 @@ def _done_answer(request_id: int, operation: Operation, replayed: bool) -> Answe
     )
 
 
-class _SubmissionSink:
-    """Hears what became of proposed submissions."""
-
-    def __init__(self, service: ClientService) -> None:
-        self._service = service
-
-    def accepted(self, keys: Sequence[_Key], first_index: int, term: int) -> None:
-        for index, (connection, request_id, wait) in enumerate(keys, first_index):
-            if wait == Wait.ACCEPTED:
-                answer = Answer(request_id, _DONE, index, term, False, "accepted", b"", "", "")
-                self._service.queue(connection, answer)
-                self._service._loop.wake()
-
-    def refused(self, keys: Sequence[_Key], code: str, leader: str) -> None:
-        self._service.refused(keys, code, leader)
-
-    def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        for key, result in zip(keys, results, strict=True):
-            if key.wait != Wait.ACCEPTED:  # Else answered when it was appended, and only once.
-                try:
-                    self._service._answer_submission(key, result)
-                except Exception as error:
-                    self._service._failed(key, error, committed=True)
-
-    def lost(self, keys: Sequence[_Key]) -> None:
-        keys = [key for key in keys if key.wait != Wait.ACCEPTED]
-        self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
-
-    def unknown(self, keys: Sequence[_Key]) -> None:
-        keys = [key for key in keys if key.wait != Wait.ACCEPTED]
-        self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
-
-
-class _ProposalAnswers:
+class _ClientSink(ProposalSink):
     """Hears what became of plain log proposals."""
 
     def __init__(self, service: ClientService) -> None:
         self._service = service
-
-    def accepted(self, keys: Sequence[_Key], first_index: int, term: int) -> None:
-        pass
 
     def refused(self, keys: Sequence[_Key], code: str, leader: str) -> None:
         self._service.refused(keys, code, leader)
@@ -377,7 +337,28 @@ class _ProposalAnswers:
             queue(connection, Answer(request_id, _DONE, entry.index, entry.term, False, "", body, "", ""))
 
     def lost(self, keys: Sequence[_Key]) -> None:
+        keys = [key for key in keys if key.wait != Wait.ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[_Key]) -> None:
+        keys = [key for key in keys if key.wait != Wait.ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
+
+
+class _SubmissionSink(_ClientSink):
+    """Hears what became of proposed submissions."""
+
+    def accepted(self, keys: Sequence[_Key], first_index: int, term: int) -> None:
+        for index, (connection, request_id, wait) in enumerate(keys, first_index):
+            if wait == Wait.ACCEPTED:
+                answer = Answer(request_id, _DONE, index, term, False, "accepted", b"", "", "")
+                self._service.queue(connection, answer)
+                self._service._loop.wake()
+
+    def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        for key, result in zip(keys, results, strict=True):
+            if key.wait != Wait.ACCEPTED:  # Else answered when it was appended, and only once.
+                try:
+                    self._service._answer_submission(key, result)
+                except Exception as error:
+                    self._service._failed(key, error, committed=True)

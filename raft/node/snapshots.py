@@ -10,14 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from ..core.entry import Snapshot
 from ..core.errors import NotFound, StorageError, StorageFull
 from ..core.events import (
     ChunkStored,
     ChunkUnavailable,
-    Event,
     ReadChunk,
     SnapshotNotTaken,
     SnapshotReceived,
@@ -29,25 +28,10 @@ from ..core.messages import Message
 from ..logs import get_logger
 from ..ports import SnapshotStore
 from .apply.machines import Applier, PreparedState
+from .handle import LoopHandle
 from .runner import BlockingRunner, Completion
 
 _LOG = get_logger("fencepost.node")
-
-
-class KeeperLoop(Protocol):
-    """The part of the node's loop that a keeper needs."""
-
-    def now(self) -> int: ...
-
-    def leads_in(self, term: int) -> bool: ...
-
-    def feed(self, event: Event) -> None: ...
-
-    def fail(self, error: BaseException) -> None: ...
-
-    def storage_failed(self, error: BaseException) -> None: ...
-
-    def guarded(self, callback: Completion) -> Completion: ...
 
 
 _Part = tuple[str, Snapshot, int, int]
@@ -72,7 +56,7 @@ class SnapshotKeeper:
         store: SnapshotStore,
         applier: Applier,
         runner: BlockingRunner,
-        loop: KeeperLoop,
+        loop: LoopHandle,
         send: Callable[[str, Message], None],
         while_loading: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:

@@ -8,212 +8,155 @@ configurations and reads.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from ..core.entry import Entry, Snapshot
 from ..core.errors import AcknowledgedLost
-from ..core.events import Effects, Event, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
+from ..core.events import Effects, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
 from ..core.messages import Message
-from ..core.step import Raft
 from ..logs import get_logger
 from ..ports import Clock, LogStore, Transport
-from .apply.backlog import Applying
-from .apply.machines import Applier
+from .apply.backlog import ApplyBacklog
 from .cluster_time import ClusterTime
-from .entries import EntryReading
+from .handle import LoopHandle
+from .log_reader import LogReader
 from .observers import LoopObserver
-from .requests import Reads, Transfers
 from .snapshots import SnapshotKeeper
-from .waiters import Waiters
+from .waiters.proposals import Waiters
+from .waiters.reads import Reads
+from .waiters.transfers import Transfers
 
 _LOG = get_logger("fencepost.node")
 
 
-class EffectsCarrier:
-    """What :class:`~fencepost.raft.node.loop.RaftLoop` has for its core's effects, and what others read of it."""
+class Host(LoopHandle, Protocol):
+    """The loop, and the I/O parts that are attached to it after construction."""
 
-    def __init__(
-        self, raft: Raft, log_store: LogStore, applier: Applier, clock: Clock, loop: asyncio.AbstractEventLoop
-    ) -> None:
-        self.raft = raft
-        self.applier = applier
+    transport: Transport | None
+    snapshots: SnapshotKeeper | None
+    entries: LogReader | None
+    turn_away: Callable[[str, AcknowledgedLost], None] | None
+
+
+class StepExecutor:
+    """Passes the core's output to the disk, the network, the state machines, the waiters and the observers."""
+
+    def __init__(self, host: Host, log_store: LogStore, clock: Clock) -> None:
+        self._host = host
+        self._raft = host.raft
+        self._applier = host.applier
+        self._log_store = log_store
+        self._leader = ""
+        self._backlog = ApplyBacklog(
+            host, self._reader, applied=self._apply, take=lambda label: self._keeper().take(label)
+        )
+        self._held: deque[Send | ReadChunk] = deque()
+        self.durable_sequence = 0
         self.waiters = Waiters()
         self.reads = Reads()
         self.transfers = Transfers()
-        self.transport: Transport | None = None
-        self.snapshots: SnapshotKeeper | None = None
-        self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
-        """Cuts a peer off, and tells it why when it comes back. Set like ``transport``."""
+        self.observers: list[LoopObserver] = []
+        self.cluster_time = ClusterTime(host.raft, clock, self._send)
         self.last_leader: tuple[str, int] | None = None
-        """The leader before there was none, and when it was last heard (monotonic nanoseconds)."""
-        self._log_store = log_store
-        self._clock = clock
-        self._loop = loop
-        self._observers: list[LoopObserver] = []
-        self._leader = ""
-        self._applying = Applying(raft, applier, self, applied=self._apply, take=self._capture)
-        self._held: deque[Send | ReadChunk] = deque()
-        self._durable_sequence = 0
-        self.cluster_time = ClusterTime(raft, clock, self._send)
+        """The previous leader, and when it was last heard from (monotonic nanoseconds)."""
 
-    @property
-    def entries(self) -> EntryReading | None:
-        """Who reads back what is not in memory. Set like ``transport``; without it all has to be."""
-        return self._applying.entries
-
-    @entries.setter
-    def entries(self, reading: EntryReading) -> None:
-        self._applying.entries = reading
-
-    # -- what whoever owns this has -----------------------------------------------------------------
-
-    @property
-    def stopped(self) -> bool:
-        raise NotImplementedError
-
-    def feed(self, event: Event) -> None:
-        raise NotImplementedError
-
-    def wake(self) -> None:
-        raise NotImplementedError
-
-    def soon(self, callback: Callable[[], None]) -> None:
-        raise NotImplementedError
-
-    # -- what others read -------------------------------------------------------------------------
-
-    def now(self) -> int:
-        return self._clock.monotonic_ns()
-
-    def cluster_time_ns(self) -> int:
-        """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
-        return self.cluster_time.now_ns()
-
-    def time_uncertainty_ns(self) -> int:
-        return self.cluster_time.uncertainty_ns
-
-    def leads_in(self, term: int) -> bool:
-        return self.raft.role is Role.LEADER and self.raft.current_term == term
-
-    def term_start_index(self) -> int:
-        return self.raft.term_start_index
-
-    def last_leader_contact_ns(self) -> int:
-        return max(self.raft.last_leader_contact, 0)
-
-    def stale_read_age_ns(self) -> int | None:
-        """How old the state here may be, nanoseconds, as far as this node knows; None if it knows nothing."""
-        if self.applier.last_applied < self.raft.apply_reported:
-            return None  # The rest is applied by and by.
-        return self.raft.stale_age(self._clock.monotonic_ns())
-
-    # -- the order --------------------------------------------------------------------------------
-
-    def _carry_out(self, effects: Effects) -> None:
+    def execute(self, effects: Effects) -> None:
         for write in effects.persist:
             self._log_store.append(write)
-        transport = self.transport
+        transport = self._host.transport
         for send in effects.sends:
-            if send.after > self._durable_sequence:
+            if send.after > self.durable_sequence:
                 self._held.append(send)
             elif transport is not None:
                 transport.send(send.to, send.message)
         for wanted in effects.read_entries:
-            if self.entries is None:
-                raise AssertionError(f"{wanted} is asked for on a node that reads none back")
-            self.entries.for_follower(wanted)
+            self._reader().for_follower(wanted)
         if effects.store_chunks or effects.chunks:
             self._move_chunks(effects)
         if effects.restore is not None:
             self._restore(effects.restore)
         if effects.apply_to:
-            self._applying.up_to(effects.apply_to)
+            self._backlog.up_to(effects.apply_to)
         if effects.take_snapshot is not None:
-            self._applying.snapshot(effects.take_snapshot)
+            self._backlog.snapshot(effects.take_snapshot)
         for lost in effects.lost_entries:
-            self._tell_lost(lost)
+            self._reject_follower(lost)
         if effects.role_changes or effects.reads or effects.transfer or effects.configuration:
-            self._tell(effects)
+            self.notify(effects)
 
     def _send(self, to: str, message: Message) -> None:
-        if self.transport is not None:
-            self.transport.send(to, message)
+        if self._host.transport is not None:
+            self._host.transport.send(to, message)
 
-    def _release(self) -> None:
+    def release(self) -> None:
         """Send what was waiting for writes that have become durable."""
-        transport = self.transport
         held = self._held
-        while held and held[0].after <= self._durable_sequence:
+        while held and held[0].after <= self.durable_sequence:
             send = held.popleft()
             if isinstance(send, ReadChunk):
                 self._keeper().read(send)
-            elif transport is not None:
-                transport.send(send.to, send.message)
+            else:
+                self._send(send.to, send.message)
 
-    # -- snapshots --------------------------------------------------------------------------------
+    def _reader(self) -> LogReader:
+        assert self._host.entries is not None, "this node has no log reader"
+        return self._host.entries
 
     def _keeper(self) -> SnapshotKeeper:
-        if self.snapshots is None:
-            raise AssertionError("snapshots are asked for on a node that keeps none")
-        return self.snapshots
+        assert self._host.snapshots is not None, "this node has no snapshot store"
+        return self._host.snapshots
 
     def _move_chunks(self, effects: Effects) -> None:
         for part in effects.store_chunks:
             self._keeper().store(part)
         for chunk in effects.chunks:
-            if chunk.after > self._durable_sequence:
+            if chunk.after > self.durable_sequence:
                 self._held.append(chunk)
             else:
                 self._keeper().read(chunk)
 
     def _restore(self, snapshot: Snapshot) -> None:
-        if snapshot.last_index <= self.applier.last_applied:
-            raise AssertionError(f"restore to {snapshot.last_index}, and {self.applier.last_applied} is applied")
-        _LOG.info("state restored", last_index=snapshot.last_index, before=self.applier.last_applied)
+        if snapshot.last_index <= self._applier.last_applied:
+            raise AssertionError(f"restore to {snapshot.last_index}, and {self._applier.last_applied} is applied")
+        _LOG.info("state restored", last_index=snapshot.last_index, before=self._applier.last_applied)
         self._keeper().adopt(snapshot)
-        self._applying.restored()
+        self._backlog.restored()
         self.waiters.superseded(snapshot.last_index)
-        for observer in self._observers:
+        for observer in self.observers:
             observer.restored(snapshot)
         self.reads.applied(snapshot.last_index)
 
-    def _capture(self, label: Snapshot) -> None:
-        self._keeper().take(label)
-
-    # -- applying and telling ---------------------------------------------------------------------
-
     def _apply(self, entries: list[Entry]) -> None:
-        results: list[Any] = self.applier.apply(entries)
+        results: list[Any] = self._applier.apply(entries)
         self.waiters.applied(entries, results)
-        for observer in self._observers:
+        for observer in self.observers:
             observer.applied(entries, results)
         self.reads.applied(entries[-1].index)
 
-    def _tell(self, effects: Effects) -> None:
+    def notify(self, effects: Effects) -> None:
         for change in effects.role_changes:
             self._role_changed(change)
         transfer = effects.transfer
         if isinstance(transfer, TransferBegun):
             _LOG.info("transfer begun", target=transfer.target)
-            for observer in self._observers:
+            for observer in self.observers:
                 observer.transfer_begun(transfer)
         elif isinstance(transfer, TransferEnded):
             _LOG.warning("transfer ended", target=transfer.target, reason=transfer.reason)
             self.transfers.ended(transfer)
-            for observer in self._observers:
+            for observer in self.observers:
                 observer.transfer_ended(transfer)
         if effects.configuration is not None:
-            for observer in self._observers:
+            for observer in self.observers:
                 observer.configuration_changed(effects.configuration)
         if effects.reads:
-            self.reads.answered(effects.reads, self.applier.last_applied)
+            self.reads.answered(effects.reads, self._applier.last_applied)
 
-    def _tell_lost(self, lost: LostEntries) -> None:
+    def _reject_follower(self, lost: LostEntries) -> None:
         """Nobody may rest on what that follower says any more, and it least of all (S21)."""
-        peer, raft = lost.peer, self.raft
+        peer, raft = lost.peer, self._raft
         _LOG.error(
             "follower lost acknowledged entries",
             peer=peer,
@@ -221,8 +164,8 @@ class EffectsCarrier:
             may_match=lost.may_match,
             term=raft.current_term,
         )
-        if self.turn_away is not None:
-            self.turn_away(
+        if self._host.turn_away is not None:
+            self._host.turn_away(
                 peer,
                 AcknowledgedLost(
                     f"node {peer} acknowledged the entries up to {lost.acknowledged} to {raft.node_id}, the leader of "
@@ -237,14 +180,12 @@ class EffectsCarrier:
         _LOG.info("role changed", role=change.role.value, term=change.term, leader=change.leader, reason=change.reason)
         if self._leader and not change.leader:
             # Heard of until now, or, where this node led, until the last message of it was answered.
-            heard_at = (
-                self._clock.monotonic_ns() if self._leader == self.raft.node_id else self.raft.last_leader_contact
-            )
+            heard_at = self._host.now() if self._leader == self._raft.node_id else self._raft.last_leader_contact
             self.last_leader = (self._leader, heard_at)
         self._leader = change.leader
         self.cluster_time.role_changed(change.role)
         if change.role is not Role.LEADER and len(self.waiters):
-            self.waiters.leadership_lost(self._clock.monotonic_ns() + 2 * self.raft.options.election_timeout)
-        self.transfers.role_changed(change, self.raft.node_id)
-        for observer in self._observers:
+            self.waiters.leadership_lost(self._host.now() + 2 * self._raft.options.election_timeout)
+        self.transfers.role_changed(change, self._raft.node_id)
+        for observer in self.observers:
             observer.role_changed(change)

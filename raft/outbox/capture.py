@@ -11,27 +11,32 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from msgspec.structs import replace
+
 from .operation import Operation
-from .snapshot import Record, encode_state, head_of, record_of
-from .state import OutboxState
+from .tables import OperationsByIndex
 
 
-class _Capture:
-    __slots__ = ("by_index", "count", "drawn", "ended", "head", "kept", "last_index", "operations")
+def record_of(operation: Operation) -> Operation:
+    """A copy. The history is the only mutable field."""
+    return replace(operation, history=operation.history[:])
 
-    def __init__(self, state: OutboxState) -> None:
-        self.head = head_of(state)
-        self.operations = state.in_order
-        self.by_index = state.by_index
-        self.count = len(state.in_order)
-        self.last_index = state.last_applied
-        self.kept: dict[int, Record] = {}
+
+class Capture:
+    __slots__ = ("by_index", "count", "drawn", "ended", "kept", "last_index", "operations")
+
+    def __init__(self, in_order: list[Operation], by_index: OperationsByIndex, last_applied: int) -> None:
+        self.operations = in_order
+        self.by_index = by_index
+        self.count = len(in_order)
+        self.last_index = last_applied
+        self.kept: dict[int, Operation] = {}
         """By index: operations that have changed since and were not drawn yet, as they were."""
         self.drawn = 0
         """Index of the last operation that was drawn. It is raised by the one who draws, and read by the machine."""
         self.ended = False
 
-    def records(self) -> Iterator[Record]:
+    def records(self) -> Iterator[Operation]:
         kept, known = self.kept, self.by_index.get
         for operation in islice(self.operations, self.count):
             index = operation.index
@@ -43,51 +48,29 @@ class _Capture:
                 yield record
 
 
-class CapturedChunks(Iterator[bytes]):
-    """The chunks of one capture, once. May be drawn on another thread than the machine's."""
-
-    def __init__(self, capture: _Capture) -> None:
-        self._capture = capture
-        self._chunks = encode_state(capture.head, capture.records())
-
-    def __iter__(self) -> Iterator[bytes]:
-        return self
-
-    def __next__(self) -> bytes:
-        try:
-            return next(self._chunks)
-        except BaseException:
-            self._capture.ended = True
-            raise
-
-    def __del__(self) -> None:
-        # Given up before its end: the machine need not copy for it any more.
-        self._capture.ended = True
-
-
 class Captures:
     """Of one machine: who is still drawing. Used on the machine's thread only."""
 
-    __slots__ = ("drawing",)
+    __slots__ = ("active",)
 
     def __init__(self) -> None:
-        self.drawing: list[_Capture] = []
+        self.active: list[Capture] = []
         """Looked at before every change, so it is a plain list. Empty most of the time."""
 
-    def take(self, state: OutboxState) -> CapturedChunks:
-        capture = _Capture(state)
-        self.drawing = [each for each in self.drawing if not each.ended]
-        self.drawing.append(capture)
-        return CapturedChunks(capture)
+    def take(self, in_order: list[Operation], by_index: OperationsByIndex, last_applied: int) -> Capture:
+        capture = Capture(in_order, by_index, last_applied)
+        self.active = [each for each in self.active if not each.ended]
+        self.active.append(capture)
+        return capture
 
     def keep(self, operation: Operation) -> None:
         """``operation`` is about to change: whoever has not drawn it yet gets it as it is now."""
         index = operation.index
         ended = False
-        for capture in self.drawing:
+        for capture in self.active:
             if capture.ended:
                 ended = True
             elif capture.drawn < index <= capture.last_index and index not in capture.kept:
                 capture.kept[index] = record_of(operation)
         if ended:
-            self.drawing = [each for each in self.drawing if not each.ended]
+            self.active = [each for each in self.active if not each.ended]

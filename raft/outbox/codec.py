@@ -14,7 +14,6 @@ import msgspec
 from ..core.errors import CommandInvalid, UnknownEntry
 from ..core.token import FencingToken
 from ..values import UNPRINTABLE, InvalidValue, check_limits
-from ..values import encode as encode_value
 
 FORMAT_VERSION = 1
 
@@ -30,6 +29,9 @@ DISCARD = 9
 EXPIRY = 10
 TICK = 11
 RETENTION = 12
+
+INTERVENTIONS = {CANCEL: "cancel", REDRIVE: "redrive", RESOLVE: "resolve", DISCARD: "discard", EXPIRY: "deadline"}
+"""The entry types that change a command other than by an attempt, with their names in metrics."""
 
 OPERATION_ID_BYTES_MAX = 256
 NAME_BYTES_MAX = 128
@@ -294,9 +296,6 @@ def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
     # Most names are short: four bytes a character bound them from above.
     if len(value) * 4 > limit and len(value.encode()) > limit:
         raise CommandInvalid(f"{what} of {len(value.encode())} bytes; the limit is {limit} bytes")
-
-
-canonical_json = encode_value
 
 
 def digest(command: Command) -> bytes:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from ..core.token import FencingToken
 
@@ -39,8 +40,9 @@ class HistoryRow(NamedTuple):
     note: str
 
 
-@dataclass(slots=True, eq=False)
-class Operation:
+class Operation(Struct, array_like=True, eq=False):
+    """Snapshots store these fields in this order: add new ones at the end, with a default."""
+
     operation_id: str
     resource: str
     effect: str

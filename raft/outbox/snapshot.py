@@ -10,14 +10,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
-from ..core.token import FencingToken
 from .codec import Activation, Retention
-from .operation import FINAL, HistoryRow, Operation, OperationState
+from .operation import FINAL, Operation
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import operation_terms, other_terms, sum_of
 
@@ -48,46 +47,9 @@ class Head(NamedTuple):
     forgotten_ids_ns: int = 0
 
 
-class _Record(NamedTuple):
-    """The fields of :class:`Operation`, in its order."""
-
-    operation_id: str
-    resource: str
-    effect: str
-    lane: str
-    payload: bytes
-    digest: bytes
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
-    term: int
-    submitted_ns: int
-    state: OperationState
-    attempt: int
-    failures: int
-    lost: int
-    token: FencingToken | None
-    result: bytes
-    error: str
-    next_try_ns: int
-    finished_ns: int
-    history: list[HistoryRow]
-    place: int = 0
-    not_before_ns: int = 0
-    deadline_ns: int = 0
-    cancel_ns: int = 0
-    unsure: bool = False
-
-
-if _Record._fields != tuple(Operation.__slots__):
-    raise AssertionError("a field of Operation is missing from its snapshot")
-
-Record = tuple[Any, ...]
-"""What is encoded: the fields of :class:`_Record` without the time that making one takes."""
-_PAYLOAD = _Record._fields.index("payload")
-_RESULT = _Record._fields.index("result")
-
 _ENCODER = msgspec.msgpack.Encoder()
 _HEAD_DECODER = msgspec.msgpack.Decoder(Head)
-_OPERATIONS_DECODER = msgspec.msgpack.Decoder(list[_Record])
+_OPERATIONS_DECODER = msgspec.msgpack.Decoder(list[Operation])
 
 
 def head_of(state: OutboxState) -> Head:
@@ -106,37 +68,25 @@ def head_of(state: OutboxState) -> Head:
     )
 
 
-def record_of(operation: Operation) -> Record:
-    """The fields of an operation as they are now. What they hold is immutable, but for the history."""
-    return (
-        operation.operation_id,
-        operation.resource,
-        operation.effect,
-        operation.lane,
-        operation.payload,
-        operation.digest,
-        operation.index,
-        operation.term,
-        operation.submitted_ns,
-        operation.state,
-        operation.attempt,
-        operation.failures,
-        operation.lost,
-        operation.token,
-        operation.result,
-        operation.error,
-        operation.next_try_ns,
-        operation.finished_ns,
-        tuple(operation.history),
-        operation.place,
-        operation.not_before_ns,
-        operation.deadline_ns,
-        operation.cancel_ns,
-        operation.unsure,
-    )
+class CapturedChunks(Iterator[bytes]):
+    """The chunks of the state as it is now. May be consumed later, once, on any thread."""
+
+    def __init__(self, state: OutboxState) -> None:
+        self._capture = state.captures.take(state.in_order, state.by_index, state.last_applied)
+        self._chunks = encode_state(head_of(state), self._capture.records())
+
+    def __next__(self) -> bytes:
+        try:
+            return next(self._chunks)
+        except BaseException:
+            self._capture.ended = True
+            raise
+
+    def __del__(self) -> None:
+        self._capture.ended = True  # Abandoned: the machine can stop making copies for it.
 
 
-def encode_state(head: Head, records: Iterable[Record]) -> Iterator[bytes]:
+def encode_state(head: Head, records: Iterable[Operation]) -> Iterator[bytes]:
     """The chunks of a snapshot. Nothing is encoded, or drawn from ``records``, before it is asked for."""
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
     for chunk in _body(head, records):
@@ -145,13 +95,13 @@ def encode_state(head: Head, records: Iterable[Record]) -> Iterator[bytes]:
     yield _TAIL + hasher.digest()
 
 
-def _body(head: Head, records: Iterable[Record]) -> Iterator[bytes]:
+def _body(head: Head, records: Iterable[Operation]) -> Iterator[bytes]:
     yield _HEAD + bytes((FORMAT_VERSION,)) + _ENCODER.encode(head)
-    part: list[Record] = []
+    part: list[Operation] = []
     size = 0
     for record in records:
         part.append(record)
-        size += len(record[_PAYLOAD]) + len(record[_RESULT])
+        size += len(record.payload) + len(record.result)
         if len(part) == OPERATIONS_PER_CHUNK or size >= CHUNK_BYTES:
             yield _OPERATIONS + _ENCODER.encode(part)
             part, size = [], 0
@@ -215,8 +165,7 @@ def _load_operations(state: OutboxState, chunk: bytes) -> None:
     except msgspec.DecodeError as error:
         raise _corrupt(f"operations that cannot be decoded: {error}") from error
     terms = 0
-    for record in records:
-        operation = Operation(*record)
+    for operation in records:
         if not operation.place:
             operation.place = operation.index  # Of a version that knew no other places.
         terms += operation_terms(operation)
@@ -263,7 +212,4 @@ def _check_terms(state: OutboxState, head: Head) -> None:
 
 
 def _corrupt(what: str) -> StorageCorrupt:
-    return StorageCorrupt(
-        f"outbox snapshot is damaged: {what}",
-        next_step="take the snapshot of another node",
-    )
+    return StorageCorrupt(f"outbox snapshot is damaged: {what}", next_step="take the snapshot of another node")

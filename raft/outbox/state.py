@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
+from .capture import Captures
 from .codec import Activation, Election, Retention
 from .operation import TERMINAL, Operation, OperationState
 from .tables import OperationsById, OperationsByIndex
@@ -65,8 +66,8 @@ class OutboxState:
         self.cluster_time_ns = 0
         self.last_applied = 0
         """Index of the last outbox entry applied; entries of other kinds do not move it."""
-        self.being_read = False
-        """Of a state that was replaced: a snapshot of it may not be written yet, and needs ``in_order`` whole."""
+        self.captures = Captures()
+        """Open snapshots of this state. They stay with it when the machine adopts another."""
 
     @property
     def done_watermark(self) -> int:
@@ -91,10 +92,11 @@ class OutboxState:
     def discard(self) -> None:
         """Free a state that nobody needs any more, operation by operation: to free all of them in one go would
         stop every other thread for as long as that takes."""
-        if not self.being_read:  # Whoever draws a snapshot of it looks there for what was forgotten before.
+        being_read = any(not capture.ended for capture in self.captures.active)
+        if not being_read:  # Whoever draws a snapshot of it looks there for what was forgotten before.
             self.by_index.discard()
         in_order, self.in_order = self.in_order, []
-        while in_order and not self.being_read:
+        while in_order and not being_read:
             del in_order[-_FREED_AT_ONCE:]
         self.pending.clear()
         self.dead.clear()

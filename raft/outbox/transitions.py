@@ -75,7 +75,7 @@ class Trigger(StrEnum):
     TAKE_OVER_NAKED = "take-over-naked"
     """The same where neither fence nor key protects: never again without a person or a query."""
     CANCEL = "cancel"
-    WISH = "wish"
+    CANCEL_LATER = "cancel-later"
     """It shall be cancelled, and an attempt is under way: as soon as that is known not to have applied."""
     CANCEL_UNSURE = "cancel-unsure"
     """It shall be cancelled, and an attempt of it may have been applied: no other is made."""
@@ -116,7 +116,7 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
     Trigger.TAKE_OVER: {_DISPATCHED: _COMMITTED},
     Trigger.TAKE_OVER_NAKED: {_DISPATCHED: _IN_DOUBT},
     Trigger.CANCEL: {_COMMITTED: _CANCELLED, _RETRY_WAIT: _CANCELLED},
-    Trigger.WISH: {_COMMITTED: _COMMITTED, _DISPATCHED: _DISPATCHED, _RETRY_WAIT: _RETRY_WAIT},
+    Trigger.CANCEL_LATER: {_COMMITTED: _COMMITTED, _DISPATCHED: _DISPATCHED, _RETRY_WAIT: _RETRY_WAIT},
     Trigger.CANCEL_UNSURE: {_COMMITTED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT},
     Trigger.DROP: {_DISPATCHED: _CANCELLED, _IN_DOUBT: _CANCELLED},
     Trigger.EXPIRE: {_COMMITTED: _DEAD, _RETRY_WAIT: _DEAD},

@@ -10,11 +10,11 @@ from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role, RoleChange
 from ...raft.core.token import FencingToken
 from ...raft.node.loop import RaftLoop
-from ...raft.node.observers import Onlooker
+from ...raft.node.observers import LoopObserver
 from .values import Leadership
 
 
-class Watch(Onlooker):
+class Watch(LoopObserver):
     """Wakes waiters, which then read the state themselves, so nothing queues up for a slow one."""
 
     def __init__(self, loop: RaftLoop, incarnation: int) -> None:

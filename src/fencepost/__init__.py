@@ -20,6 +20,9 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 __version__ = "0.1.0"
 
 if TYPE_CHECKING:
+    from typing import Self
+    from uuid import UUID
+
     from .raft.core.errors import (
         Busy,
         ChangeRefused,
@@ -57,7 +60,7 @@ if TYPE_CHECKING:
     )
     from .raft.core.token import FencingToken
     from .raft.effects.handlers import ClaimContext, EffectContext, Permanent, Retryable
-    from .raft.outbox.codec import Command
+    from .raft.outbox import codec as _codec
     from .raft.ports import (
         Answer,
         Answered,
@@ -85,6 +88,21 @@ if TYPE_CHECKING:
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
     from .transport.client.api import Client
     from .transport.client.sync import SyncClient
+
+    class Command(_codec.Command):
+        """What a client submits. Clients convert a UUID id to a string, and a dict, list or dataclass to JSON."""
+
+        def __new__(
+            cls,
+            operation_id: str | UUID,
+            resource: str,
+            effect: str,
+            lane: str,
+            payload: object,
+            not_before_ns: int = 0,
+            deadline_ns: int = 0,
+        ) -> Self: ...
+
 
 __all__ = [
     "Answer",

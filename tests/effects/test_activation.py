@@ -498,7 +498,7 @@ def test_nothing_of_an_old_tenure_outlives_it() -> None:
         leader.loop.step_down("test")
         world.advance(0.01)
         assert tenure.authority.revoked
-        assert all(seat.retry is None for seat in tenure._seats.values())
+        assert all(session.retry is None for session in tenure._sessions.values())
         world.isolate(leader.name)
         refused = len(world.logged("resource not active"))
         claims = len(leader.resource.held)

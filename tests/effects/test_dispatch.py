@@ -372,7 +372,7 @@ def test_lane_mates_follow_before_the_outcome_is_committed_and_after_it() -> Non
         assert leader.effects.status()["ledger"]["in_flight"] == 0
         tenure = leader.effects._tenure
         assert tenure is not None
-        queue = tenure._seats["ledger"].dispatcher._queue
+        queue = tenure._sessions["ledger"].dispatcher.queue
         assert not queue._lanes
         assert not queue._busy
 
@@ -566,7 +566,7 @@ def test_outage_with_several_batches_under_way_loses_none(guarantee: Guarantee) 
         assert leader.effects.status()["ledger"]["in_flight"] == 0
         tenure = leader.effects._tenure
         assert tenure is not None
-        assert not tenure._seats["ledger"].dispatcher._queue._lanes
+        assert not tenure._sessions["ledger"].dispatcher.queue._lanes
 
 
 @pytest.mark.parametrize("first", [Guarantee.FENCED, Guarantee.KEYED])

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
-from fencepost.raft.effects import forgetting
+from fencepost.raft.effects import pruning
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import Retention
+from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import OperationState
-from fencepost.raft.outbox.retention import Retaining
 from fencepost.raft.ports import Wait
 
 from ..core.planting import planted
@@ -22,7 +22,7 @@ WINDOW = Retention(2 * S, 0)
 
 @pytest.fixture(autouse=True)
 def rounds_of_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forgetting, "ROUND", 1)
+    monkeypatch.setattr(pruning, "ROUND", 1)
 
 
 def kept(world: World) -> list[str]:
@@ -104,7 +104,7 @@ def test_what_may_be_attempted_again_is_recognised_after_every_round() -> None:
     repeated_after_a_round()
     for wrong in ("self.last_applied + 1", "self.by_index.first() + 1"):
         with (
-            planted(Retaining.remembers_from, "self.by_index.first() or self.last_applied + 1", wrong),
+            planted(OutboxMachine.remembers_from, "self.by_index.first() or self.last_applied + 1", wrong),
             pytest.raises(AssertionError, match="'h'"),
         ):
             repeated_after_a_round()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fencepost.raft.core.errors import ResourceUnavailable
-from fencepost.raft.effects.policy import HAND_ONS_MAX, ActivationPolicy
+from fencepost.raft.effects.policy import STEP_DOWNS_MAX, ActivationPolicy
 from fencepost.raft.ports import AnswerStatus, Wait
 
 from ..node.world import ResourceSpec, World
@@ -35,7 +35,7 @@ def test_s54_a_resource_away_for_everybody_ends_in_a_leader_not_in_elections_wit
         world.leader()
         world.advance(30 * BOUND_S)
         handed_on = [line for line in world.logged("required resource away") if line["hands_on"]]
-        assert 1 <= len(handed_on) <= HAND_ONS_MAX * len(world.up())
+        assert 1 <= len(handed_on) <= STEP_DOWNS_MAX * len(world.up())
         leader = world.leader()
         term = leader.raft.current_term
         world.done(leader, "a", resource="up")
@@ -43,7 +43,7 @@ def test_s54_a_resource_away_for_everybody_ends_in_a_leader_not_in_elections_wit
         assert world.leader().raft.current_term == term
         world.specs[1].store.down = False
         world.done(leader, "b", resource="down")
-        assert leader.effects._hand_ons == {"up": 0, "down": 0}
+        assert {name: each.step_downs for name, each in leader.effects._managed.items()} == {"up": 0, "down": 0}
 
 
 def test_an_optional_resource_costs_nobody_the_leadership() -> None:

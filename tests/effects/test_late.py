@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.late import LATE_ROWS_MAX, LateSuccesses
+from fencepost.raft.effects.late_successes import LATE_ROWS_MAX, LateSuccesses
 from fencepost.raft.effects.policy import DispatchPolicy, OnDead
 from fencepost.raft.outbox.codec import OutcomeRow
 from fencepost.raft.outbox.operation import OperationState

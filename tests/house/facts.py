@@ -228,8 +228,8 @@ LIMITS = {
         ("runtime.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
         ("runtime.assembly:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
         ("runtime.node:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
-        ("raft.effects.tenure:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
-        ("raft.effects.tenure:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
+        ("raft.effects.timeouts:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
+        ("raft.effects.resource_session:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
         ("resources.sqlite.tables:REFUSALS_KEPT", "Rejected writes kept in SQLite", "Oldest dropped"),
     ],
     "Embedded nodes": [

@@ -27,7 +27,9 @@ def test_the_names_seen_by_type_checkers_are_the_names_given_out() -> None:
     tree = ast.parse(Path(fencepost.__file__).read_text(encoding="utf-8"))
     guarded = [node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"]
     imports = [node for block in guarded for node in block.body if isinstance(node, ast.ImportFrom)]
-    assert set(fencepost.__all__) - {"__version__"} == {alias.name for node in imports for alias in node.names}
+    names = {alias.name for node in imports if node.level for alias in node.names if not alias.asname}
+    names |= {node.name for block in guarded for node in block.body if isinstance(node, ast.ClassDef)}
+    assert set(fencepost.__all__) - {"__version__"} == names
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:

@@ -12,6 +12,7 @@ from fencepost.jepsen.invariants.outbox_rules import OutboxRules
 from fencepost.jepsen.proof.planting import planted
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken
+from fencepost.raft.outbox import bookkeeping, lifecycle
 from fencepost.raft.outbox.codec import (
     Activation,
     Command,
@@ -22,7 +23,6 @@ from fencepost.raft.outbox.codec import (
     OutcomeRow,
     encode,
 )
-from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.transitions import TAKE_OVER_BY_GUARANTEE, Trigger, Verdict
 
 from .scene import Scene, scene
@@ -110,77 +110,77 @@ def test_right_entries_and_wrong_ones_that_change_nothing_are_passed_in_silence(
 FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
     (
         "a superseded leader is listened to",
-        OutboxMachine._is_current,
+        bookkeeping.is_current,
         "if token.term != entry.term:",
         "if False:",
         "was Standing.*committed.* and is Standing.*dispatched",
     ),
     (
         "a lower token is active again",
-        OutboxMachine._is_current,
+        bookkeeping.is_current,
         "return active is None or token >= active.token",
         "return True",
         "activates 1.2 at ledger, and 1.2 is active there",
     ),
     (
         "attempts are not counted",
-        OutboxMachine._apply_dispatch,
+        lifecycle.apply_dispatch,
         "operation.attempt + 1 != attempt or ",
         "",
         "attempt=0.* and is Standing.*attempt=2",
     ),
     (
         "a failure counts whatever its attempt",
-        OutboxMachine._fail,
+        lifecycle._fail,
         "operation.attempt != row.attempt or ",
         "",
         "attempt=3.* and is Standing.*retry-wait",
     ),
     (
         "failures are not counted",
-        OutboxMachine._fail,
+        lifecycle._fail,
         "operation.failures += trigger in _FAILURES",
         "pass",
         "failures=0.*should be",
     ),
     (
         "what was not attempted counts",
-        OutboxMachine._fail,
+        lifecycle._fail,
         "operation.failures += trigger in _FAILURES",
         "operation.failures += 1",
         "failures=1",
     ),
     (
         "a success is an opinion",
-        OutboxMachine._apply_outcome,
+        lifecycle.apply_outcome,
         "if row[2]:",
         "if row[2] or not current:",
         "should be Standing.*succeeded",
     ),
     (
         "the first result is lost",
-        OutboxMachine._apply_outcome,
+        lifecycle.apply_outcome,
         "operation.result = row[3]",
         "pass",
         "result=b''",
     ),
     (
         "what is under way is not taken over",
-        OutboxMachine._apply_activation,
+        lifecycle.apply_activation,
         "if after is None or operation.token is None or operation.token >= token:",
         "if True:",
         "was Standing.*dispatched.*should be Standing.*committed",
     ),
     (
         "lost attempts are not counted",
-        OutboxMachine._apply_activation,
+        lifecycle.apply_activation,
         "operation.lost += 1",
         "pass",
         "lost=0",
     ),
     (
         "an id is made twice",
-        OutboxMachine._apply_command,
+        lifecycle.apply_command,
         "if known is not None:",
         "if False:",
         "submits 'one' once more, and it is Operation",

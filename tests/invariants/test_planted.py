@@ -26,7 +26,7 @@ from fencepost.raft.effects.authority import Authority
 from fencepost.raft.effects.coordinator import EffectsCoordinator
 from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.node.service import _SubmissionSink
-from fencepost.raft.node.step_executor import EffectsCarrier
+from fencepost.raft.node.step_executor import StepExecutor
 from fencepost.raft.outbox import snapshot
 from fencepost.resources.common import ledger
 from fencepost.storage.segments import ActiveSegment
@@ -170,8 +170,8 @@ FAULTS = (
     ),
     Fault(
         "what waits for a write is sent at once",
-        EffectsCarrier._carry_out,
-        "if send.after > self._durable_sequence:",
+        StepExecutor.execute,
+        "if send.after > self.durable_sequence:",
         "if False:",
         "durable before said",
     ),

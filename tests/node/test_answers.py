@@ -521,8 +521,8 @@ def test_a_question_with_a_bug_is_answered_and_ends_nothing() -> None:
         def broken(*_: Any) -> Any:
             raise KeyError("bug")
 
-        leader.service.desk.queries["broken"] = broken
-        leader.service.desk.slow_queries["slow"] = broken
+        leader.service.router.queries["broken"] = broken
+        leader.service.router.slow_queries["slow"] = broken
         for method in ("broken", "slow"):
             request = world.call(leader, method)
             world.advance(0.01)

@@ -111,7 +111,7 @@ def test_sessions_are_few_end_by_themselves_and_are_of_one_process() -> None:
         sessions = [world.reply(leader, "snapshot.begin")["session"] for _ in range(SESSIONS_MAX)]
         assert len(set(sessions)) == SESSIONS_MAX
         assert world.error(leader, "snapshot.begin").code == "BUSY"
-        assert len(leader.machine._captures.drawing) == SESSIONS_MAX
+        assert len(leader.machine.captures.active) == SESSIONS_MAX
         world.advance(IDLE_S / 2)
         world.reply(leader, "snapshot.next", session=sessions[0], sequence=0)
         world.advance(IDLE_S / 2 + 1)
@@ -128,7 +128,7 @@ def test_a_session_that_was_given_up_costs_the_machine_nothing_more() -> None:
         world.reply(leader, "snapshot.begin")
         world.advance(IDLE_S + 1)
         world.done(leader, "a", "b")
-        assert leader.machine._captures.drawing == []
+        assert leader.machine.captures.active == []
 
 
 # -- the log ----------------------------------------------------------------------------------------

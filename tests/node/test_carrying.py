@@ -32,7 +32,7 @@ from fencepost.raft.core.step import NEVER, Raft
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.raft.node.snapshots import SnapshotKeeper
-from fencepost.raft.node.step_executor import EffectsCarrier
+from fencepost.raft.node.step_executor import StepExecutor
 
 from ..core.planting import planted
 from .process import ProcessLoop, SimClock, SimLogStore, as_event_loop
@@ -239,20 +239,20 @@ def both() -> None:
 @pytest.mark.parametrize(
     ("function", "line", "fault"),
     [
-        (EffectsCarrier._carry_out, "for write in effects.persist:", "for write in []:"),
+        (StepExecutor.execute, "for write in effects.persist:", "for write in []:"),
         (
-            EffectsCarrier._carry_out,
+            StepExecutor.execute,
             "if effects.restore is not None:",
-            "if effects.apply_to:\n        self._applying.up_to(effects.apply_to)\n    if effects.restore is not None:",
+            "if effects.apply_to:\n        self._backlog.up_to(effects.apply_to)\n    if effects.restore is not None:",
         ),
         (
-            EffectsCarrier._carry_out,
+            StepExecutor.execute,
             "if effects.apply_to:",
-            "if effects.take_snapshot:\n        self._applying.snapshot(effects.take_snapshot)\n"
+            "if effects.take_snapshot:\n        self._backlog.snapshot(effects.take_snapshot)\n"
             "    if effects.apply_to:",
         ),
-        (EffectsCarrier._carry_out, "if send.after > self._durable_sequence:", "if False:"),
-        (EffectsCarrier._move_chunks, "if chunk.after > self._durable_sequence:", "if False:"),
+        (StepExecutor.execute, "if send.after > self.durable_sequence:", "if False:"),
+        (StepExecutor._move_chunks, "if chunk.after > self.durable_sequence:", "if False:"),
     ],
     ids=["not written", "applied before restored", "taken before applied", "message too early", "part too early"],
 )

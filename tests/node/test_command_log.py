@@ -12,7 +12,14 @@ from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.handlers import Retryable
 from fencepost.raft.effects.policy import RetryPolicy
-from fencepost.raft.node.command_log import LINES_A_SECOND, LINES_AT_ONCE, TELL_NS, CommandLog, Lines, line_of
+from fencepost.raft.node.command_log import (
+    LINES_A_SECOND,
+    LINES_AT_ONCE,
+    REPORT_INTERVAL_NS,
+    CommandLog,
+    Lines,
+    line_of,
+)
 from fencepost.raft.outbox.operation import HistoryRow, Operation, OperationState
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
@@ -123,7 +130,7 @@ def test_what_went_well_is_bounded_and_what_did_not_is_not(state: OperationState
         log.applied([END], [[ended(number, state) for number in range(2 * LINES_A_SECOND)]])
         loop.turns()
         assert len(events(logs)) == LINES_AT_ONCE + (LINES_A_SECOND if good else 50 + 2 * LINES_A_SECOND)
-        loop.at += TELL_NS
+        loop.at += REPORT_INTERVAL_NS
         log.stopped()
     left_out = sum(line["lines"] for line in logs if line["event"] == "commands_left_out")
     assert left_out == (50 + LINES_A_SECOND if good else 0)

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.raft.effects.handlers import Permanent, Retryable
 from fencepost.raft.effects.policy import RetryPolicy
-from fencepost.raft.node.events import HAPPENINGS_KEPT
+from fencepost.raft.node.events import RECENT_EVENTS_KEPT
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
@@ -196,9 +196,9 @@ def test_handing_over_is_remembered_and_so_is_a_handover_that_failed() -> None:
 def test_the_oldest_are_forgotten() -> None:
     with World(seed=10) as world:
         node = world.active_leader()
-        for number in range(HAPPENINGS_KEPT + 5):
+        for number in range(RECENT_EVENTS_KEPT + 5):
             node.effects.stale_refusals["ledger"] = number + 1
             node.events.before_turn_ends(0)
         found = node.events.since(0)
-        assert len(found) == HAPPENINGS_KEPT
+        assert len(found) == RECENT_EVENTS_KEPT
         assert [row["number"] for row in found] == list(range(found[0]["number"], found[-1]["number"] + 1))

@@ -12,19 +12,21 @@ from fencepost.raft.effects.authority import Authority
 from fencepost.raft.effects.coordinator import EffectsCoordinator
 from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.effects.queue import DispatchQueue
+from fencepost.raft.effects.resource_session import ResourceSession
 from fencepost.raft.effects.runtime import GuardedRuntime
 from fencepost.raft.effects.tenure import Tenure
-from fencepost.raft.node.admin.members import _Drive
-from fencepost.raft.node.admin.transfer import _Transfer
+from fencepost.raft.node.admin.members import _MembershipChange
+from fencepost.raft.node.admin.transfer import TransferCalls
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import RaftLoop
-from fencepost.raft.node.reads import LocalReads, _Asked
-from fencepost.raft.node.requests import Reads, Transfers
+from fencepost.raft.node.reads import LocalReads, _PendingRead
 from fencepost.raft.node.service import ClientService, _SubmissionSink
 from fencepost.raft.node.snapshots import SnapshotKeeper
-from fencepost.raft.node.step_executor import EffectsCarrier
-from fencepost.raft.node.waiters import Waiters
-from fencepost.raft.outbox.machine import OutboxMachine
+from fencepost.raft.node.step_executor import StepExecutor
+from fencepost.raft.node.waiters.proposals import Waiters
+from fencepost.raft.node.waiters.reads import Reads
+from fencepost.raft.node.waiters.transfers import Transfers
+from fencepost.raft.outbox import lifecycle
 from fencepost.raft.ports import Guarantee
 
 from ..core.planting import planted
@@ -73,8 +75,8 @@ FAULTS = [
     ),
     Fault(
         "claim skipped (S54)",
-        Tenure._claim,
-        "return checked_fence(name, await resource.claim(token, holder))",
+        ResourceSession.claim,
+        "return checked_fence(self.name, await resource.claim(token, holder))",
         "return None",
         activation.test_s54_no_call_before_the_no_op_is_applied_and_the_claim_stands,
     ),
@@ -108,8 +110,8 @@ FAULTS = [
     ),
     Fault(
         "stale refusal does not step down (S47)",
-        Tenure._trouble,
-        'self._node_loop.step_down(f"resource {name} has seen a higher token")',
+        ResourceSession._trouble,
+        'self._context.node_loop.step_down(f"resource {self.name} has seen a higher token")',
         "pass",
         activation.test_s47_stale_refusal_makes_a_leader_that_knows_nothing_step_down,
     ),
@@ -192,7 +194,7 @@ FAULTS = [
     ),
     Fault(
         "retry resets the attempts (S51)",
-        OutboxMachine._fail,
+        lifecycle._fail,
         "operation.failures += trigger in _FAILURES",
         "operation.failures = int(trigger in _FAILURES)",
         dispatch.test_s51_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on,
@@ -234,7 +236,7 @@ FAULTS = [
     ),
     Fault(
         "take-over skipped (S50)",
-        OutboxMachine._apply_activation,
+        lifecycle.apply_activation,
         "if after is None or operation.token is None or operation.token >= token:",
         "if True:",
         lambda: dispatch.test_s50_crash_around_the_call_and_the_successor_finishes("before", Guarantee.FENCED),
@@ -242,21 +244,21 @@ FAULTS = [
     Fault(
         "commands committed with a second activation not offered",
         Tenure.entries_applied,
-        "return [name for name in activated if self._activate(name)]",
-        "[self._activate(name) for name in activated]; return activated",
+        "session = self._activated.pop(0)",
+        "session = self._activated.pop(0); filled.append(session.name)",
         activation.test_commands_committed_with_a_second_activation_are_not_lost,
     ),
     Fault(
         "trouble after the claim overlooked",
-        Tenure._activate,
-        "if seat.claiming or seat.retry is not None:",
+        ResourceSession.activate,
+        "if self.claiming or self.retry is not None:",
         "if False:",
         activation.test_trouble_between_claim_and_activation_waits_for_the_next_claim,
     ),
     Fault(
         "queue not filled from the state (S50)",
-        Tenure._activate,
-        "seat.dispatcher.offer(operation)",
+        ResourceSession.fill,
+        "self.dispatcher.queue.offer(operation)",
         "pass",
         lambda: dispatch.test_s50_crash_around_the_call_and_the_successor_finishes("before", Guarantee.FENCED),
     ),
@@ -284,7 +286,7 @@ FAULTS = [
     Fault(
         "concurrency counted by tenure (S53)",
         Dispatcher.pump,
-        "others = self._executions.under_way - self._executing",
+        "others = self._managed.executing - self._executing",
         "others = 0",
         lambda: dispatch.test_s53_an_effect_that_hangs_from_an_earlier_tenure_counts_against_the_bound(Guarantee.KEYED),
     ),
@@ -325,7 +327,7 @@ FAULTS = [
     ),
     Fault(
         "a leader that is handing over puts what it finishes into the log (S08)",
-        RaftLoop._gathers,
+        RaftLoop._proposals_wait,
         "handing_over = raft.transfer is not None and raft.transfer.told_at > 0",
         "handing_over = False",
         lambda: handover.test_s08_a_leader_whose_target_does_not_come_serves_on(Guarantee.FENCED),
@@ -346,15 +348,15 @@ FAULTS = [
     ),
     Fault(
         "an operator's transfer does not wait for effects (S49)",
-        _Transfer.begin,
-        "self._calls.effects.begin_drain(self._idle)",
-        "self._calls.effects.begin_drain(self._idle); self._ask()",
+        TransferCalls.transfer_leader,
+        "self.effects.begin_drain(lambda: transfer(True))",
+        "self.effects.begin_drain(lambda: transfer(True)); transfer(False)",
         handover.test_s49_effects_under_way_are_on_record_before_the_successor_begins,
     ),
     Fault(
         "a drain that is never given up (S08)",
-        _Transfer._end_drain,
-        "self._calls.effects.end_drain()",
+        TransferCalls.transfer_leader,
+        "self.effects.end_drain()",
         "pass",
         handover.test_a_transfer_that_fails_is_told_with_the_reason_and_dispatch_goes_on,
     ),
@@ -381,7 +383,7 @@ FAULTS = [
     ),
     Fault(
         "refused reads dropped in silence (S29)",
-        _Asked.refused,
+        _PendingRead.refused,
         "self._done(None, not_leader(leader, self._leader_address))",
         "pass",
         reads.test_s30_a_leader_that_was_cut_off_with_a_minority_does_not_answer,
@@ -395,7 +397,7 @@ FAULTS = [
     ),
     Fault(
         "waiters of a replaced state kept (S44)",
-        EffectsCarrier._restore,
+        StepExecutor._restore,
         "self.waiters.superseded(snapshot.last_index)",
         "pass",
         snapshots.test_s44_those_who_wait_for_what_came_as_a_snapshot_hear_of_it,
@@ -444,21 +446,21 @@ FAULTS = [
     ),
     Fault(
         "the state stays, and its index moves (S20)",
-        EffectsCarrier._restore,
+        StepExecutor._restore,
         "self._keeper().adopt(snapshot)",
-        "self.applier.last_applied = snapshot.last_index",
+        "self._applier.last_applied = snapshot.last_index",
         snapshots.test_s15_s36_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_heartbeat,
     ),
     Fault(
         "a learner that has not caught up is given up at once (S28)",
-        _Drive.refused,
+        _MembershipChange.refused,
         "if refusal.code in NOT_YET or",
         "if",
         members.test_s28_a_voter_that_never_starts_becomes_a_learner_and_costs_nobody_the_quorum,
     ),
     Fault(
         "an unknown end called not yet (S44)",
-        _Drive._overdue,
+        _MembershipChange._overdue,
         "if self._committing:",
         "if False:",
         members.test_a_call_ends_by_its_own_deadline_and_what_it_began_goes_on,
@@ -466,7 +468,7 @@ FAULTS = [
     Fault(
         "questions of a node that stops are dropped (S44)",
         RaftLoop.stop,
-        "waiting = (self.waiters, self.reads, self.transfers, self._questions)",
+        "waiting = (self.waiters, self.reads, self.transfers)",
         "waiting = (self.waiters,)",
         requests.test_questions_that_a_node_has_not_put_yet_when_it_stops_are_refused,
     ),

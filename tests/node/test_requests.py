@@ -9,7 +9,9 @@ import pytest
 from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.events import ReadReady, ReadRefused, Refused, Role, RoleChange, TransferEnded
 from fencepost.raft.core.messages import AppendEntries
-from fencepost.raft.node.requests import NEVER, Reads, Transfers
+from fencepost.raft.core.step import NEVER
+from fencepost.raft.node.waiters.reads import Reads
+from fencepost.raft.node.waiters.transfers import Transfers
 from fencepost.raft.ports import Wait
 
 from .test_snapshots import Network

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from fencepost.raft.core.errors import NotFound
-from fencepost.raft.effects.due import DueTimes
+from fencepost.raft.effects.deadlines import Deadlines
 from fencepost.raft.outbox.codec import Retention
 from fencepost.raft.outbox.retention import FORGOTTEN_AT_ONCE
 from fencepost.raft.ports import AnswerStatus
@@ -126,7 +126,7 @@ def setting_changed() -> None:
 def test_the_setting_changes_with_the_leader_that_has_another_and_on_all_nodes_alike() -> None:
     setting_changed()
     with (
-        planted(DueTimes.settle, "if self._machine.retention != wanted:", "if not any(self._machine.retention):"),
+        planted(Deadlines.settle, "if self._machine.retention != wanted:", "if not any(self._machine.retention):"),
         pytest.raises(AssertionError),
     ):
         setting_changed()

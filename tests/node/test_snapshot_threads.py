@@ -123,7 +123,7 @@ def busy(monkeypatch: pytest.MonkeyPatch) -> list[Runner]:
 
         return call
 
-    monkeypatch.setattr(capture, "record_of", watched(snapshot.record_of))
+    monkeypatch.setattr(capture, "record_of", watched(capture.record_of))
     monkeypatch.setattr(snapshot, "_load_operations", watched(snapshot._load_operations))
     monkeypatch.setattr(snapshot, "operation_terms", watched(operation_terms))
     return runners

@@ -192,15 +192,15 @@ def _connection(world: World, node: Any) -> None:
 
 
 def _execution(world: World, node: Any) -> None:
-    node.effects._tenure._seats["ledger"].dispatcher._executed = _raise
+    node.effects._tenure._sessions["ledger"].dispatcher._executed = _raise
 
 
 def _outcome_sink(world: World, node: Any) -> None:
-    node.effects._tenure._seats["ledger"].dispatcher.finished = _raise
+    node.effects._tenure._sessions["ledger"].dispatcher.finished = _raise
 
 
 def _claim_timer(world: World, node: Any) -> None:
-    node.effects._tenure._claim = _raise
+    node.effects._tenure._sessions["ledger"].claim = _raise
     world.specs[0].store.down = True
 
 

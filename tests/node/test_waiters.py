@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.node.waiters import Waiters
+from fencepost.raft.node.waiters.proposals import Waiters
 
 
 class Sink:

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.outbox import capture, snapshot
+from fencepost.raft.outbox import bookkeeping, capture, lifecycle, snapshot
 from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, encode
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import Operation
@@ -28,7 +29,7 @@ def one_a_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def drawing(machine: OutboxMachine) -> int:
-    return len(machine._captures.drawing)
+    return len(machine.captures.active)
 
 
 @pytest.mark.usefixtures("one_a_chunk")
@@ -54,7 +55,7 @@ def test_s19_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> N
     assert ended > 5
     for expected, drawn, chunks in open_captures:
         assert [*drawn, *chunks] == expected
-    walk.machine._captures.keep(next(iter(walk.machine.operations.values())))
+    walk.machine.captures.keep(next(iter(walk.machine.operations.values())))
     assert drawing(walk.machine) == 0
 
 
@@ -83,6 +84,20 @@ def test_s19_a_capture_outlives_the_state_that_it_is_of() -> None:
     assert list(chunks) == expected
 
 
+def test_an_open_capture_does_not_see_changes_to_a_state_adopted_since() -> None:
+    """A follower installs a snapshot while a backup is being downloaded from it."""
+    follower, leader = Script(), Script()
+    for script in (follower, leader):
+        script.activate(1)
+        operation = script.submit("a")
+    expected, chunks = list(follower.machine.snapshot()), follower.machine.snapshot()
+    leader.dispatch((operation, 1))
+    follower.machine.restore(leader.machine.snapshot())
+    leader.machine = follower.machine
+    leader.succeed(operation, 1)
+    assert list(chunks) == expected
+
+
 def test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another thread may change an operation when half of its fields have been read."""
     script = Script()
@@ -91,7 +106,7 @@ def test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytes
     script.dispatch((operation, 1))
     expected = list(script.machine.snapshot())
     chunks = script.machine.snapshot()
-    whole = snapshot.record_of
+    whole = capture.record_of
     cut = False
 
     def reading(of: Operation) -> Any:
@@ -101,8 +116,7 @@ def test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytes
             return before
         cut = True
         script.succeed(operation, 1, b"later")
-        half = len(before) // 2
-        return (*before[:half], *whole(of)[half:])
+        return replace(before, result=of.result, history=of.history[:])
 
     monkeypatch.setattr(capture, "record_of", reading)
     assert list(chunks) == expected
@@ -182,7 +196,7 @@ def test_operations_younger_than_a_capture_are_not_copied_for_it() -> None:
     script.activate(1)
     later = script.submit("b")
     script.dispatch((later, 1))
-    (captured,) = script.machine._captures.drawing
+    (captured,) = script.machine.captures.active
     assert not captured.kept
     restored = OutboxMachine()
     restored.restore(chunks)
@@ -197,7 +211,7 @@ def test_a_copy_is_kept_only_until_it_is_drawn_and_only_of_what_is_not_drawn_yet
     operations = [script.submit(f"op{number}") for number in range(20)]
     expected = list(script.machine.snapshot())
     chunks = script.machine.snapshot()
-    (captured,) = script.machine._captures.drawing
+    (captured,) = script.machine.captures.active
     drawn = [next(chunks) for _ in range(1 + 10)]  # The head, and half of them.
     script.dispatch(*[(operation, 1) for operation in operations])
     assert list(captured.kept) == [operation.index for operation in operations[10:]]
@@ -242,25 +256,25 @@ def cut_through() -> None:
 @pytest.mark.parametrize(
     ("function", "line", "fault", "sees"),
     [
-        (OutboxMachine._apply_dispatch, "if captures.drawing:", "if False:", any_walk),
-        (OutboxMachine._apply_outcome, "if captures.drawing:", "if False:", any_walk),
-        (OutboxMachine._touch, "if self._captures.drawing:", "if False:", any_walk),
-        (OutboxMachine._forget, "if self._captures.drawing:", "if False:", any_walk),
-        (capture._Capture.records, "record = kept.pop(index, record)", "pass", any_walk),
+        (lifecycle.apply_dispatch, "if captures.active:", "if False:", any_walk),
+        (lifecycle.apply_outcome, "if captures.active:", "if False:", any_walk),
+        (bookkeeping.begin_change, "if state.captures.active:", "if False:", any_walk),
+        (bookkeeping.forget, "if state.captures.active:", "if False:", any_walk),
+        (capture.Capture.records, "record = kept.pop(index, record)", "pass", any_walk),
         (
-            capture._Capture.records,
+            capture.Capture.records,
             "record = record_of(operation) if known(index) is operation else None",
             "record = kept.get(operation.index) or record_of(operation)\n        yield record\n        continue",
             cut_through,
         ),
-        (capture._Capture.records, "self.drawn = index", "pass", copies),
+        (capture.Capture.records, "self.drawn = index", "pass", copies),
         (
-            OutboxMachine.adopt,
-            "any(not capture.ended for capture in self._captures.drawing)",
+            OutboxMachine.discard,
+            "any(not capture.ended for capture in self.captures.active)",
             "False",
             test_s19_a_capture_outlives_the_state_that_it_is_of,
         ),
-        (capture._Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),
+        (capture.Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),
         (
             capture.Captures.keep,
             "elif capture.drawn < index <= capture.last_index and index not in capture.kept:",

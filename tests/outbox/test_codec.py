@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft import values
 from fencepost.raft.core.errors import CommandInvalid, UnknownEntry
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox.codec import (
@@ -22,7 +23,6 @@ from fencepost.raft.outbox.codec import (
     Outcome,
     OutcomeRow,
     StageSeconds,
-    canonical_json,
     check_command,
     decode,
     decode_submission,
@@ -128,9 +128,9 @@ def test_the_digest_stands_for_everything_but_the_id() -> None:
 
 
 def test_equal_json_has_one_form() -> None:
-    assert canonical_json({"b": [1, None], "a": "ü"}) == '{"a":"ü","b":[1,null]}'.encode()
+    assert values.encode({"b": [1, None], "a": "ü"}) == '{"a":"ü","b":[1,null]}'.encode()
     with pytest.raises(ValueError, match="JSON"):
-        canonical_json(float("nan"))
+        values.encode(float("nan"))
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.raft import values
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import UnknownEntry
 from fencepost.raft.core.token import FencingToken
+from fencepost.raft.outbox.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.raft.outbox.codec import (
     Activation,
     Command,
@@ -14,11 +16,10 @@ from fencepost.raft.outbox.codec import (
     DispatchRow,
     Election,
     StageSeconds,
-    canonical_json,
     encode,
 )
 from fencepost.raft.outbox.invariants import lane_violations
-from fencepost.raft.outbox.machine import HISTORY_ROWS_MAX, OutboxMachine
+from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.outbox.state import EVENTS_KEPT
 from fencepost.raft.outbox.transitions import Verdict
@@ -84,8 +85,8 @@ def test_same_id_for_another_command_is_refused(script: Script, other: Command) 
 
 def test_reordered_json_keys_are_the_same_request(script: Script) -> None:
     """S34 (iii): by the canonical form, which is made before submission."""
-    script.submit("k", canonical_json({"b": 1, "a": 2}))
-    assert script.submit_result("k", canonical_json({"a": 2, "b": 1})).replayed
+    script.submit("k", values.encode({"b": 1, "a": 2}))
+    assert script.submit_result("k", values.encode({"a": 2, "b": 1})).replayed
 
 
 def test_names_that_run_into_each_other_are_different_commands(script: Script) -> None:

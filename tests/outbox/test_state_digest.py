@@ -10,9 +10,11 @@ import pytest
 
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StorageCorrupt
+from fencepost.raft.outbox import bookkeeping, lifecycle, operator_requests, retention
+from fencepost.raft.outbox.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.raft.outbox.codec import Redrive, Retention, Tick, decode, encode
 from fencepost.raft.outbox.invariants import check
-from fencepost.raft.outbox.machine import HISTORY_ROWS_MAX, OutboxMachine
+from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.transitions import Verdict
 
 from ..core.planting import planted
@@ -146,7 +148,7 @@ def test_s19_a_capture_that_missed_a_change_is_refused_by_whoever_reads_it() -> 
     script = Script()
     script.activate(1)
     operation = script.submit("a")
-    with planted(OutboxMachine._apply_dispatch, "if captures.drawing:", "if False:"):
+    with planted(lifecycle.apply_dispatch, "if captures.active:", "if False:"):
         chunks = script.machine.snapshot()
         script.dispatch((operation, 1))
         written = list(chunks)
@@ -186,24 +188,24 @@ def any_life() -> None:
     ("function", "line", "fault"),
     [
         (
-            OutboxMachine._apply_command,
-            "self.terms = sum_of(self.terms + submission_term(operation) + course_term(operation))",
+            lifecycle.apply_command,
+            "state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))",
             "pass",
         ),
-        (OutboxMachine._apply_dispatch, "self.terms = sum_of(terms)", "pass"),
-        (OutboxMachine._apply_outcome, "self.terms = sum_of(self.terms + terms)", "self.terms = sum_of(terms)"),
-        (OutboxMachine._fail, "self._touch(operation)", "pass"),
-        (OutboxMachine._apply_cancel, "self._settle(operation)", "pass"),
-        (OutboxMachine._apply_redrive, "self._touch(operation)", "pass"),
-        (OutboxMachine._forget, "self.terms = sum_of(self.terms - operation_terms(operation))", "pass"),
-        (OutboxMachine._apply_retention, "self.terms -= record_term(was) if any(was) else 0", "pass"),
-        (OutboxMachine._apply_activation, "self.terms -= record_term(active)", "pass"),
-        (OutboxMachine._apply_activation, "self._touch(operation)", "pass"),
-        (OutboxMachine._apply_election, "self.terms -= record_term(self.elections.pop())", "self.elections.pop()"),
-        (OutboxMachine._remember, "terms -= record_term(records[0])", "pass"),
+        (lifecycle.apply_dispatch, "state.terms = sum_of(terms)", "pass"),
+        (lifecycle.apply_outcome, "state.terms = sum_of(state.terms + terms)", "state.terms = sum_of(terms)"),
+        (lifecycle._fail, "begin_change(state, operation)", "pass"),
+        (bookkeeping.finish_change, "state.terms += counters_term(operation) + course_term(operation)", "pass"),
+        (operator_requests.apply_redrive, "begin_change(state, operation)", "pass"),
+        (bookkeeping.forget, "state.terms = sum_of(state.terms - operation_terms(operation))", "pass"),
+        (retention.apply_retention, "state.terms -= record_term(was) if any(was) else 0", "pass"),
+        (lifecycle.apply_activation, "state.terms -= record_term(active)", "pass"),
+        (lifecycle.apply_activation, "begin_change(state, operation)", "pass"),
+        (lifecycle.apply_election, "state.terms -= record_term(state.elections.pop())", "state.elections.pop()"),
+        (bookkeeping.remember, "terms -= record_term(records[0])", "pass"),
         (
-            OutboxMachine._move,
-            "self.terms = sum_of(self.terms + kept_row_term(operation, operation.history[-1]))",
+            bookkeeping.finish_change,
+            "state.terms = sum_of(state.terms + kept_row_term(operation, operation.history[-1]))",
             "pass",
         ),
     ],

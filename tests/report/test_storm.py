@@ -10,7 +10,7 @@ import pytest
 
 from fencepost.jepsen.report.bars import Mark, Row, bars
 from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
-from fencepost.raft.effects import dispatcher, queue, tenure
+from fencepost.raft.effects import dispatcher, queue, resource_session
 from fencepost.raft.outbox.operation import Operation, OperationState
 
 from ..house.tree import ROOT
@@ -66,7 +66,7 @@ def test_s53_failovers_under_ten_thousand_pending_commands_make_no_storm() -> No
 
 
 def without_pauses_between_claims(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tenure, "CLAIM_RETRY_MAX_S", 0.1)
+    monkeypatch.setattr(resource_session, "CLAIM_RETRY_MAX_S", 0.1)
 
 
 def without_a_bound_on_calls(monkeypatch: pytest.MonkeyPatch) -> None:

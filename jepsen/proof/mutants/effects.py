@@ -7,14 +7,14 @@ from typing import Any
 
 from ....raft.effects import policy
 from ....raft.effects.authority import Authority
+from ....raft.effects.deadlines import Deadlines
 from ....raft.effects.dispatcher import Dispatcher
-from ....raft.effects.due import DueTimes
 from ....raft.effects.queue import DispatchQueue
-from ....raft.effects.tenure import Tenure
+from ....raft.effects.resource_session import ResourceSession
 from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
 from ....raft.node.service import ClientService
-from ....raft.node.waiters import Waiters
+from ....raft.node.waiters.proposals import Waiters
 from .mutant import Mutant
 
 
@@ -25,15 +25,15 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
 MUTANTS = (
     _mutant(
         "resources are not claimed",
-        Tenure._claim,
-        "return checked_fence(name, await resource.claim(token, holder))",
+        ResourceSession.claim,
+        "return checked_fence(self.name, await resource.claim(token, holder))",
         "return None",
     ),
     _mutant("authority is never revoked", Authority.revoke, "self._revoked = True", "pass"),
     _mutant(
         "the queue is not filled from what predecessors left",
-        Tenure._activate,
-        "seat.dispatcher.offer(operation)",
+        ResourceSession.fill,
+        "self.dispatcher.queue.offer(operation)",
         "pass",
     ),
     _mutant(
@@ -86,7 +86,7 @@ MUTANTS = (
     ),
     _mutant(
         "a deadline is looked at by nobody",
-        DueTimes._expire,
+        Deadlines._expire,
         "elif operation.state in _FREE:",
         "elif False:",
     ),

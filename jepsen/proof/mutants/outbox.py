@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ....raft.outbox import capture
+from ....raft.outbox import bookkeeping, capture, lifecycle, operator_requests
 from ....raft.outbox import snapshot as outbox_snapshot
-from ....raft.outbox.machine import OutboxMachine
 from ....raft.outbox.state import OutboxState
 from .mutant import Mutant
 
@@ -19,25 +18,25 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
 MUTANTS = (
     _mutant(
         "a command that is known is taken in once more",
-        OutboxMachine._apply_command,
+        lifecycle.apply_command,
         "if known is not None:",
         "if False:",
     ),
     _mutant(
         "what the predecessor had under way is not taken over",
-        OutboxMachine._apply_activation,
+        lifecycle.apply_activation,
         "if after is None or operation.token is None or operation.token >= token:",
         "if True:",
     ),
     _mutant(
         "a naked effect that was under way is begun anew",
-        OutboxMachine._apply_activation,
+        lifecycle.apply_activation,
         "trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)",
         "trigger = Trigger.TAKE_OVER",
     ),
     _mutant(
         "a retry begins its count anew",
-        OutboxMachine._fail,
+        lifecycle._fail,
         "operation.failures += trigger in _FAILURES",
         "operation.failures = int(trigger in _FAILURES)",
     ),
@@ -49,25 +48,25 @@ MUTANTS = (
     ),
     _mutant(
         "what is under way is cancelled for certain",
-        OutboxMachine._way_to_cancel,
+        operator_requests._way_to_cancel,
         "if operation.state is OperationState.DISPATCHED:",
         "if operation.state is OperationState.DISPATCHED and not operation.attempt:",
     ),
     _mutant(
         "what may have been applied is cancelled for certain",
-        OutboxMachine._way_to_cancel,
-        "heard_of_all = self._has_heard_of_all(entry, operation)",
+        operator_requests._way_to_cancel,
+        "heard_of_all = is_certainly_unapplied(state, entry, operation)",
         "heard_of_all = own = True",
     ),
     _mutant(
         "a redriven letter keeps its old place",
-        OutboxMachine._apply_redrive,
+        operator_requests.apply_redrive,
         "operation.place = entry.index",
         "pass",
     ),
     _mutant(
         "a dead letter is forgotten",
-        OutboxMachine._end,
+        bookkeeping._end,
         "elif operation.state in FINAL:",
         "if operation.state in TERMINAL:",
     ),
@@ -80,8 +79,8 @@ MUTANTS = (
     _mutant(
         "lost attempts are not read back from a snapshot",
         outbox_snapshot._load_operations,
-        "operation = Operation(*record)",
-        "operation = Operation(*record[:12], 0, *record[13:])",
+        "terms += operation_terms(operation)",
+        "operation.lost = 0; terms += operation_terms(operation)",
     ),
     _mutant(
         "what changes while a snapshot is written is written as it has become",

@@ -21,7 +21,7 @@ from ....raft.core.log import RaftLog
 from ....raft.core.progress import Progress
 from ....raft.core.state import RaftState
 from ....raft.core.step import Raft
-from ....raft.node.apply.backlog import Applying
+from ....raft.node.apply.backlog import ApplyBacklog
 from .mutant import Mutant
 
 
@@ -211,7 +211,7 @@ MUTANTS = (
     ),
     _mutant(
         "a snapshot is taken on the way to its index",
-        Applying._take_due,
+        ApplyBacklog._take_due,
         "due.last_index == self._applier.last_applied",
         "due.last_index >= self._applier.last_applied",
     ),

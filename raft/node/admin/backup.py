@@ -17,9 +17,9 @@ from ...core.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...core.snapshot import label_at
 from ...logs import get_logger
 from ..loop import RaftLoop
-from ..reads import Consistency, LocalReads
+from ..reads import LocalReads
 from ..runner import BlockingRunner
-from .calls import Reply, SlowQuery, contained
+from .calls import AdminCall, Reply, contained, request_failure
 
 _LOG = get_logger("fencepost.node")
 
@@ -36,8 +36,8 @@ class _Session:
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.chunks = chunks
-        self.drawing = False
-        self.drawn = 0
+        self.encoding = False
+        self.encoded = 0
         """The number of parts encoded."""
         self.part: dict[str, Any] | None = None
         """The latest part, kept in case the client asks for it again."""
@@ -50,7 +50,6 @@ class BackupCalls:
     def __init__(
         self,
         loop: RaftLoop,
-        timers: asyncio.AbstractEventLoop,
         runner: BlockingRunner,
         *,
         identity: dict[str, Any],
@@ -60,7 +59,6 @@ class BackupCalls:
         """``identity`` is copied into the answer. ``session_prefix`` is unique to this process, so that a session
         cannot continue across a restart."""
         self._loop = loop
-        self._timers = timers
         self._runner = runner
         self._identity = identity
         self._prefix = session_prefix
@@ -68,18 +66,14 @@ class BackupCalls:
         self._sessions: dict[str, _Session] = {}
         self._begun = 0
 
-    def methods(self) -> dict[str, SlowQuery]:
+    def methods(self) -> dict[str, AdminCall]:
         return {"snapshot.begin": self.begin, "snapshot.next": self.next, "snapshot.end": self.end}
 
     # -- the calls --------------------------------------------------------------------------------
 
     def begin(self, parameters: dict[str, Any], reply: Reply) -> None:
         """Capture the state, and answer with a session and the snapshot's label."""
-
-        def captured(body: dict[str, Any] | None, error: BaseException | None) -> None:
-            reply(body, _client_error(error))
-
-        self._reads.read(self._capture, captured, Consistency.LINEARIZABLE)
+        self._reads.read(self._capture, lambda body, error: reply(body, _client_error(error)))
 
     def next(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``session``, ``sequence`` (0, 1, 2, …): a part, and whether it is the last."""
@@ -89,11 +83,11 @@ class BackupCalls:
             self._renew(name, session)
             reply(session.part, None)
             return
-        if sequence != session.drawn or session.drawing:
-            raise CommandInvalid(f"part {sequence!r} of session {name} is not the next one, {session.drawn}")
-        session.drawing = True
-        work = partial(_draw, session.chunks, session.drawn)
-        self._runner.run(work, contained(reply, partial(self._drawn, name, session, reply)))
+        if sequence != session.encoded or session.encoding:
+            raise CommandInvalid(f"part {sequence!r} of session {name} is not the next one, {session.encoded}")
+        session.encoding = True
+        work = partial(_encode_part, session.chunks, session.encoded)
+        self._runner.run(work, contained(reply, partial(self._encoded, name, session, reply)))
 
     def end(self, parameters: dict[str, Any], reply: Reply) -> None:
         """Close ``session``. Idempotent."""
@@ -132,13 +126,13 @@ class BackupCalls:
             raise NotFound("this node has applied nothing yet", next_step="fencepost status")
         return label_at(raft, applied)
 
-    def _drawn(self, name: str, session: _Session, reply: Reply, part: Any, error: BaseException | None) -> None:
-        session.drawing = False
+    def _encoded(self, name: str, session: _Session, reply: Reply, part: Any, error: BaseException | None) -> None:
+        session.encoding = False
         if error is not None:
             self._drop(name)
             reply(None, _client_error(error))
             return
-        session.drawn += 1
+        session.encoded += 1
         session.part = part
         if name in self._sessions:
             self._renew(name, session)
@@ -158,17 +152,18 @@ class BackupCalls:
         """Restart the session's idle timer."""
         if session.expiry is not None:
             session.expiry.cancel()
-        session.expiry = self._timers.call_later(IDLE_S, self._drop, name)
+        session.expiry = self._loop.event_loop.call_later(IDLE_S, self._drop, name)
 
     def _drop(self, name: str) -> None:
         session = self._sessions.pop(name, None)
         if session is not None and session.expiry is not None:
             session.expiry.cancel()
 
-    def close(self) -> None:
-        """Drop all sessions."""
+    async def close(self) -> None:
+        """Drop all sessions, and wait a bounded time for the runner."""
         for name in list(self._sessions):
             self._drop(name)
+        await self._runner.close()
 
 
 def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
@@ -178,7 +173,7 @@ def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
             yield chunk[start : start + PART_BYTES]
 
 
-def _draw(chunks: Iterator[bytes], sequence: int) -> dict[str, Any]:
+def _encode_part(chunks: Iterator[bytes], sequence: int) -> dict[str, Any]:
     pieces: list[bytes] = []
     size = 0
     for chunk in chunks:
@@ -190,7 +185,4 @@ def _draw(chunks: Iterator[bytes], sequence: int) -> dict[str, Any]:
 
 
 def _client_error(error: BaseException | None) -> FencepostError | None:
-    if error is None or isinstance(error, FencepostError):
-        return error
-    _LOG.error("snapshot could not be encoded", exc_info=error)
-    return FencepostError(f"the snapshot could not be encoded: {type(error).__name__}: {error}")
+    return None if error is None else request_failure("encoding the snapshot", error, "snapshot could not be encoded")

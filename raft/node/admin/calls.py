@@ -18,20 +18,20 @@ _LOG = get_logger("fencepost.node")
 Query = Callable[[dict[str, Any]], Any]
 """Answers one method of ``call``: parameters in, JSON-like body out. May raise FencepostError."""
 
-Reply = Callable[[Any, FencepostError | None], None]
+Reply = Callable[[Any, BaseException | None], None]
 
-SlowQuery = Callable[[dict[str, Any], Reply], None]
+AdminCall = Callable[[dict[str, Any], Reply], None]
 """The same, answering later through ``reply(body, error)``, on the node's loop."""
 
 TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0
 
 
-def request_failure(what: str, error: BaseException) -> FencepostError:
+def request_failure(what: str, error: BaseException, event: str = "query raised") -> FencepostError:
     """The error for a request whose handling raised. If that was unexpected, the outcome is unknown."""
     if isinstance(error, FencepostError):
         return error
-    _LOG.error("query raised", method=what, exc_info=error)
+    _LOG.error(event, method=what, exc_info=error)
     return FencepostError(f"{what} raised {type(error).__name__}: {error}")
 
 
@@ -59,24 +59,15 @@ class _ContainedSink:
         return contained(self._reply, getattr(self._sink, name))
 
 
-class SlowCall:
-    """One question that is answered later: once, and by its deadline."""
+class PendingCall:
+    """An admin call that waits for the cluster. It replies exactly once, by its deadline at the latest."""
 
-    def __init__(
-        self,
-        loop: RaftLoop,
-        timers: asyncio.AbstractEventLoop,
-        reply: Reply,
-        timeout_s: float,
-        overdue: Callable[[], FencepostError],
-    ) -> None:
-        """``overdue()`` is the error to answer with when nothing else has been answered in time."""
-        self.loop = loop
+    def __init__(self, loop: RaftLoop, reply: Reply, timeout_s: float, overdue: Callable[[], FencepostError]) -> None:
+        """``overdue()`` makes the error for a call that times out."""
         self.ended = False
-        self._timers = timers
+        self._timers = loop.event_loop
         self._reply = reply
-        self._overdue = overdue
-        self._deadline = timers.call_later(timeout_s, self.contained(self._too_late))
+        self._deadline = self._timers.call_later(timeout_s, self.contained(lambda: self.fail(overdue())))
         self._pause: asyncio.TimerHandle | None = None
 
     def answer(self, body: Any) -> None:
@@ -97,10 +88,7 @@ class SlowCall:
         if not self.ended:
             self._pause = self._timers.call_later(seconds, self.contained(callback))
 
-    def _too_late(self) -> None:
-        self.fail(self._overdue())
-
-    def _end(self, body: Any, error: FencepostError | None) -> None:
+    def _end(self, body: Any, error: BaseException | None) -> None:
         if self.ended:
             return
         self.ended = True
@@ -122,6 +110,11 @@ def not_leader(leader: str, leader_address: Callable[[str], str]) -> NotLeader:
     if not leader:
         return NotLeader("this node does not lead, and knows nobody who does", next_step="fencepost status")
     return NotLeader(f"{leader} leads, at {leader_address(leader) or 'an address that is not known yet'}")
+
+
+def require_leader(loop: RaftLoop, leader_address: Callable[[str], str]) -> None:
+    if loop.raft.leader != loop.raft.node_id:
+        raise not_leader(loop.raft.leader, leader_address)
 
 
 def refused_as(refused: Refused, leader_address: Callable[[str], str], next_step: str) -> FencepostError:

@@ -6,12 +6,12 @@ that does not lead, nothing is done.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...core.entry import Entry, EntryKind
-from ...core.errors import CommandInvalid, NotFound, NotLeader, WrongState
+from ...core.errors import CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...core.token import FencingToken, token_json
 from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, check_note, encode
 from ...outbox.machine import OutboxMachine
@@ -20,12 +20,13 @@ from ...outbox.transitions import Finding
 from ...ports import Answered, Found
 from ...values import suggested
 from ..loop import RaftLoop
-from .calls import Reply, SlowCall, SlowQuery, not_leader, timeout_of, unknown
+from ..waiters.proposals import ProposalSink
+from .calls import AdminCall, PendingCall, Reply, require_leader, timeout_of, unknown
 
 _FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
 
 
-class Acting(Protocol):
+class Tenure(Protocol):
     """One leader's time in office (``raft.effects.tenure``), as far as it is needed here."""
 
     @property
@@ -35,7 +36,7 @@ class Acting(Protocol):
 
     def withdraw(self, operation: Operation, then: Callable[[], None]) -> None: ...
 
-    def ask(self, operation: Operation, heard: Callable[[Answered | None], None]) -> None: ...
+    def ask(self, operation: Operation, answered: Callable[[Answered | None], None]) -> None: ...
 
     def claim_again(self, name: str) -> None: ...
 
@@ -44,26 +45,17 @@ class Acting(Protocol):
     def dedupes_by_place(self, name: str) -> bool: ...
 
 
+@dataclass
 class CommandCalls:
     """Slow calls, answered by the leader."""
 
-    def __init__(
-        self,
-        loop: RaftLoop,
-        timers: asyncio.AbstractEventLoop,
-        machine: OutboxMachine,
-        acting: Callable[[], Acting | None],
-        *,
-        leader_address: Callable[[str], str],
-    ) -> None:
-        """``acting()`` is this node's time in office, once everything that was committed before is applied."""
-        self.loop = loop
-        self._timers = timers
-        self._machine = machine
-        self._acting = acting
-        self._leader_address = leader_address
+    loop: RaftLoop
+    machine: OutboxMachine
+    acting: Callable[[], Tenure | None]
+    """This node's tenure, once it has applied everything that earlier leaders committed."""
+    leader_address: Callable[[str], str]
 
-    def methods(self) -> dict[str, SlowQuery]:
+    def methods(self) -> dict[str, AdminCall]:
         return {
             "command.cancel": self.cancel,
             "command.redrive": self.redrive,
@@ -75,36 +67,36 @@ class CommandCalls:
     def cancel(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``note``, ``timeout_s``. Certain where nothing of the command can have been done; else a wish,
         and the answer says which."""
-        tenure, operation, note = self._of(parameters)
+        tenure, operation, note = self._find(parameters)
         if operation.state is OperationState.CANCELLED:
             reply(_body(operation, "cancelled"), None)
             return
         if operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT:
-            raise _wrong(operation, "it can be cancelled no more", _instead_of(operation))
-        call = self._call(parameters, reply, f"{operation.operation_id!r} is cancelled")
+            raise _wrong(operation, "it can be cancelled no more")
+        call = self._call(parameters, reply, operation, "cancelled")
         # From now on none of its effects begins before its dispatch is committed, which is after this in the log.
         tenure.hold(operation)
 
-        def heard(answer: Answered | None) -> None:
+        def answered(answer: Answered | None) -> None:
             absent = answer is not None and answer.found is Found.NOT_APPLIED
             if not call.ended:
                 self._propose(call, operation, Cancel(operation.operation_id, tenure.token, absent, note), "cancelled")
 
-        tenure.ask(operation, call.contained(heard))
+        tenure.ask(operation, call.contained(answered))
 
     def redrive(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``note``, ``not_applied`` (an operator's word), ``timeout_s``."""
-        tenure, operation, note = self._of(parameters)
+        tenure, operation, note = self._find(parameters)
         if operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter is redriven", _instead_of(operation))
-        call = self._call(parameters, reply, f"{operation.operation_id!r} is redriven")
+            raise _wrong(operation, "only a dead letter is redriven")
+        call = self._call(parameters, reply, operation, "redriven")
         entry = Redrive(operation.operation_id, note)
         doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
         if not doubtful or parameters.get("not_applied"):
             self._propose(call, operation, entry, "redriven")
             return
 
-        def heard(answer: Answered | None) -> None:
+        def answered(answer: Answered | None) -> None:
             found = Found.UNKNOWN if answer is None else answer.found
             # What this very leader has sent may still be on its way: its claim does not bar it.
             earlier = operation.token is None or operation.token < tenure.token
@@ -116,21 +108,21 @@ class CommandCalls:
                 fact = (operation.attempt, tenure.token, answer.result, "asked before it was redriven")
                 self._propose(call, operation, Resolve(operation.operation_id, Finding.DONE, *fact), "resolved")
             else:
-                call.fail(_recognised_no_more(operation))
+                call.fail(_redrive_unsafe(operation))
 
-        tenure.ask(operation, call.contained(heard))
+        tenure.ask(operation, call.contained(answered))
 
     def discard(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``note``, ``timeout_s``."""
-        _, operation, note = self._of(parameters)
+        _, operation, note = self._find(parameters)
         if operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter is discarded", _instead_of(operation))
-        call = self._call(parameters, reply, f"{operation.operation_id!r} is discarded")
+            raise _wrong(operation, "only a dead letter is discarded")
+        call = self._call(parameters, reply, operation, "discarded")
         self._propose(call, operation, Discard(operation.operation_id, note), "discarded")
 
     def resolve(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``id``, ``as`` (``done`` or ``failed``), ``note`` (required), ``result`` (of what is done), ``timeout_s``."""
-        tenure, operation, note = self._of(parameters)
+        tenure, operation, note = self._find(parameters)
         finding = _FINDINGS.get(str(parameters.get("as")))
         if finding is None:
             raise CommandInvalid("as: write done or failed")
@@ -143,12 +135,12 @@ class CommandCalls:
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
             raise CommandInvalid(f"a result is that of what is done, and at most {PAYLOAD_BYTES_MAX} bytes")
         if operation.state is OperationState.DEAD and finding is not Finding.DONE:
-            raise _wrong(operation, "it counts as not applied already", _instead_of(operation))
+            raise _wrong(operation, "it counts as not applied already")
         active = operation.state not in TERMINAL and operation.state is not OperationState.IN_DOUBT
         retried = active and operation.unsure and tenure.has(operation.resource)
         if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
-            raise _wrong(operation, "only what is in doubt, or a dead letter, is resolved", _instead_of(operation))
-        call = self._call(parameters, reply, f"{operation.operation_id!r} is resolved")
+            raise _wrong(operation, "only what is in doubt, or a dead letter, is resolved")
+        call = self._call(parameters, reply, operation, "resolved")
         entry = Resolve(operation.operation_id, finding, 0, None, result, note)
         if retried:
             tenure.withdraw(operation, lambda: self._propose(call, operation, entry, "resolved"))
@@ -166,43 +158,37 @@ class CommandCalls:
 
     # -- inside -----------------------------------------------------------------------------------
 
-    def _leading(self) -> Acting:
-        raft = self.loop.raft
-        tenure = self._acting()
-        if raft.leader != raft.node_id:
-            raise not_leader(raft.leader, self._leader_address)
+    def _leading(self) -> Tenure:
+        tenure = self.acting()
+        require_leader(self.loop, self.leader_address)
         if tenure is None:
             raise NotLeader("this leader does not know yet what others have committed", next_step="ask again")
         return tenure
 
-    def _of(self, parameters: dict[str, Any]) -> tuple[Acting, Operation, str]:
+    def _find(self, parameters: dict[str, Any]) -> tuple[Tenure, Operation, str]:
         tenure = self._leading()
         operation_id, note = str(parameters.get("id", "")), str(parameters.get("note") or "")
         check_note(note)
-        operation = self._machine.operations.get(operation_id)
+        operation = self.machine.operations.get(operation_id)
         if operation is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
         return tenure, operation, note
 
-    def _call(self, parameters: dict[str, Any], reply: Reply, what: str) -> SlowCall:
-        next_step = suggested("command show", str(parameters.get("id")), "--history")
-        return SlowCall(self.loop, self._timers, reply, timeout_of(parameters), lambda: unknown(what, next_step))
+    def _call(self, parameters: dict[str, Any], reply: Reply, operation: Operation, word: str) -> PendingCall:
+        return PendingCall(self.loop, reply, timeout_of(parameters), lambda: _unknown(operation, word))
 
-    def _propose(self, call: SlowCall, operation: Operation, entry: OutboxEntry, word: str) -> None:
-        sink = call.contained_sink(_WishSink(call, operation, word))
+    def _propose(self, call: PendingCall, operation: Operation, entry: OutboxEntry, word: str) -> None:
+        sink = call.contained_sink(_RequestSink(call, operation, word))
         self.loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), sink, (None,))
 
 
-class _WishSink:
-    """Hears what became of one entry (``raft.node.waiters.ProposalSink``)."""
+@dataclass
+class _RequestSink(ProposalSink):
+    """Hears what became of one entry (``raft.node.waiters.proposals.ProposalSink``)."""
 
-    def __init__(self, call: SlowCall, operation: Operation, word: str) -> None:
-        self._call = call
-        self._operation = operation
-        self._word = word
-
-    def accepted(self, keys: Sequence[None], first_index: int, term: int) -> None:
-        pass
+    _call: PendingCall
+    _operation: Operation
+    _word: str
 
     def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
         self._call.fail(NotLeader("this node does not lead any more: nothing was done", next_step="ask again"))
@@ -211,18 +197,16 @@ class _WishSink:
         operation = self._operation
         if self._word == "cancelled" and operation.state is not OperationState.CANCELLED:
             if operation.state in TERMINAL:
-                self._call.fail(_wrong(operation, "it ended before it could be cancelled", _instead_of(operation)))
+                self._call.fail(_wrong(operation, "it ended before it could be cancelled"))
             elif not operation.cancel_ns and operation.state is OperationState.IN_DOUBT:
-                self._call.fail(
-                    _wrong(operation, "it came in doubt before it could be cancelled", _instead_of(operation))
-                )
+                self._call.fail(_wrong(operation, "it came in doubt before it could be cancelled"))
             elif not operation.cancel_ns:
                 # Its entry speaks for an earlier term of this node, and says nothing in this one.
                 self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="ask again"))
             else:
                 self._call.answer(_body(operation, "requested"))
         elif self._word != "cancelled" and not results[0]:
-            self._call.fail(_wrong(operation, f"it was not {self._word}", _instead_of(operation)))
+            self._call.fail(_wrong(operation, f"it was not {self._word}"))
         else:
             self._call.answer(_body(operation, self._word) | {"entry_index": entries[0].index})
 
@@ -230,8 +214,12 @@ class _WishSink:
         self.refused(keys, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[None]) -> None:
-        next_step = suggested("command show", self._operation.operation_id, "--history")
-        self._call.fail(unknown(f"{self._operation.operation_id!r} is {self._word}", next_step))
+        self._call.fail(_unknown(self._operation, self._word))
+
+
+def _unknown(operation: Operation, word: str) -> OutcomeUnknown:
+    next_step = suggested("command show", operation.operation_id, "--history")
+    return unknown(f"{operation.operation_id!r} is {word}", next_step)
 
 
 def _body(operation: Operation, did: str) -> dict[str, Any]:
@@ -245,11 +233,12 @@ def _body(operation: Operation, did: str) -> dict[str, Any]:
     }
 
 
-def _wrong(operation: Operation, why: str, next_step: str) -> WrongState:
+def _wrong(operation: Operation, why: str, next_step: str = "") -> WrongState:
+    next_step = next_step or _suggestion(operation)
     return WrongState(f"command {operation.operation_id!r} is {operation.state.value}: {why}", next_step=next_step)
 
 
-def _recognised_no_more(operation: Operation) -> WrongState:
+def _redrive_unsafe(operation: Operation) -> WrongState:
     redrive = suggested("command redrive", operation.operation_id, "--not-applied")
     resolve = suggested("command resolve", operation.operation_id, "--as done --note TEXT")
     return _wrong(
@@ -259,7 +248,7 @@ def _recognised_no_more(operation: Operation) -> WrongState:
     )
 
 
-def _instead_of(operation: Operation) -> str:
+def _suggestion(operation: Operation) -> str:
     if operation.state is OperationState.IN_DOUBT:
         return suggested("command resolve", operation.operation_id, "--as done|failed --note TEXT")
     if operation.state is OperationState.DEAD:

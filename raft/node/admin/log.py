@@ -7,13 +7,10 @@ from functools import partial
 from typing import Any
 
 from ...core.entry import Entry
-from ...core.errors import CommandInvalid, FencepostError, NotFound
-from ...logs import get_logger
+from ...core.errors import CommandInvalid, NotFound
 from ..loop import RaftLoop
 from ..runner import BlockingRunner
-from .calls import Reply, SlowQuery, contained
-
-_LOG = get_logger("fencepost.node")
+from .calls import AdminCall, Reply, contained, request_failure
 
 PAGE_ENTRIES = 1000
 PAGE_BYTES = 4 << 20
@@ -30,7 +27,7 @@ class LogCalls:
         self._runner = runner
         self._read = read
 
-    def methods(self) -> dict[str, SlowQuery]:
+    def methods(self) -> dict[str, AdminCall]:
         return {"log.entries": self.entries}
 
     def entries(self, parameters: dict[str, Any], reply: Reply) -> None:
@@ -58,21 +55,12 @@ class LogCalls:
         self, reply: Reply, first: int, committed: int, entries: list[Entry] | None, error: BaseException | None
     ) -> None:
         if error is None:
-            reply(
-                {
-                    "entries": [list(entry) for entry in entries or ()],
-                    "first_index": first,
-                    "commit_index": committed,
-                },
-                None,
-            )
+            rows = [list(entry) for entry in entries or ()]
+            reply({"entries": rows, "first_index": first, "commit_index": committed}, None)
         elif isinstance(error, NotFound):
             reply(None, NotFound(error.message, next_step="it was given up meanwhile; ask again"))
-        elif isinstance(error, FencepostError):
-            reply(None, error)
         else:
-            _LOG.error("log could not be read", exc_info=error)
-            reply(None, FencepostError(f"the log could not be read: {type(error).__name__}: {error}"))
+            reply(None, request_failure("reading the log", error, "log could not be read"))
 
 
 def _fitting(entries: list[Entry]) -> list[Entry]:

@@ -7,16 +7,16 @@ deadline; what can never be is refused at once, with the reason.
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from ...core.configuration import Change, ChangeKind, Configuration, ConfigurationInvalid, change_simply
 from ...core.errors import Busy, ChangeRefused, CommandInvalid, FencepostError, LeadershipLost, NotCaughtUp, NotLeader
 from ...core.events import Refused
 from ..loop import RaftLoop
-from .calls import Reply, SlowCall, SlowQuery, not_leader, refused_as, timeout_of, unknown
+from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
 
 _NODE_ID = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _ADDRESS = re.compile(r"\S+:[0-9]{1,5}")
@@ -38,24 +38,16 @@ def configuration_json(configuration: Configuration) -> dict[str, Any]:
     }
 
 
+@dataclass
 class MemberCalls:
     """The changes, as slow calls. The list is a question (``queries.NodeQueries``)."""
 
-    def __init__(
-        self,
-        loop: RaftLoop,
-        timers: asyncio.AbstractEventLoop,
-        *,
-        leader_address: Callable[[str], str],
-        addresses: Callable[[], Mapping[str, str]],
-    ) -> None:
-        """``addresses()`` are the peer addresses that this node uses, by node id."""
-        self.loop = loop
-        self.timers = timers
-        self.leader_address = leader_address
-        self._addresses = addresses
+    loop: RaftLoop
+    leader_address: Callable[[str], str]
+    addresses: Callable[[], Mapping[str, str]]
+    """Peer addresses by node id."""
 
-    def methods(self) -> dict[str, SlowQuery]:
+    def methods(self) -> dict[str, AdminCall]:
         return {"member.add": self.add, "member.promote": self.promote, "member.remove": self.remove}
 
     def add(self, parameters: dict[str, Any], reply: Reply) -> None:
@@ -65,12 +57,14 @@ class MemberCalls:
         if _ADDRESS.fullmatch(address) is None:
             raise CommandInvalid(f"{address!r} is no address of a peer", next_step="write it as host:port")
         if node in configuration.retired:
-            raise _never(f"{node} was removed, and ids are not used again", "give the new node a new id")
+            raise _refused(f"{node} was removed, and ids are not used again", "give the new node a new id")
+        if node in configuration.learners:
+            raise _refused(f"{node} is a learner of this cluster already", f"fencepost member promote {node}")
         if node in configuration.members:
-            raise _never(*_member_already(configuration, node))
-        taken = [member for member, used in self._addresses().items() if used == address]
+            raise _refused(f"{node} is a member of this cluster already")
+        taken = [member for member, used in self.addresses().items() if used == address]
         if taken:
-            raise _never(f"{address} is the address of {taken[0]}", "give the new node an address of its own")
+            raise _refused(f"{address} is the address of {taken[0]}", "give the new node an address of its own")
         steps = [Change(ChangeKind.ADD_LEARNER, node, address)]
         if not parameters.get("learner"):
             steps.append(Change(ChangeKind.ADD_VOTER, node))
@@ -81,9 +75,9 @@ class MemberCalls:
         node = _node_id(parameters)
         configuration = self.loop.raft.configuration
         if node in configuration.voters:
-            raise _never(f"{node} is a voter already", "fencepost member list")
+            raise _refused(f"{node} is a voter already")
         if node not in configuration.learners:
-            raise _never(f"{node} is no learner of this cluster", f"fencepost member add {node} HOST:PORT")
+            raise _refused(f"{node} is no learner of this cluster", f"fencepost member add {node} HOST:PORT")
         self._begin(parameters, reply, [Change(ChangeKind.ADD_VOTER, node)])
 
     def remove(self, parameters: dict[str, Any], reply: Reply) -> None:
@@ -91,27 +85,25 @@ class MemberCalls:
         node = _node_id(parameters)
         configuration = self.loop.raft.configuration
         if node in configuration.retired:
-            raise _never(f"{node} was removed already", "fencepost member list")
+            raise _refused(f"{node} was removed already")
         if node not in configuration.members:
-            raise _never(f"{node} is no member of this cluster", "fencepost member list")
+            raise _refused(f"{node} is no member of this cluster")
         self._begin(parameters, reply, [Change(ChangeKind.REMOVE, node)])
 
     def _begin(self, parameters: dict[str, Any], reply: Reply, steps: list[Change]) -> None:
-        raft = self.loop.raft
-        if raft.leader != raft.node_id:
-            raise not_leader(raft.leader, self.leader_address)
+        require_leader(self.loop, self.leader_address)
         timeout_s = timeout_of(parameters)
-        planned = raft.configuration
+        planned = self.loop.raft.configuration
         if not planned.is_joint:
             try:
                 for step in steps:
                     planned = change_simply(planned, [step])
             except ConfigurationInvalid as error:
-                raise _never(str(error), "fencepost member list") from error
+                raise _refused(str(error)) from error
         if parameters.get("dry_run"):
             reply({"dry_run": True, "configuration": configuration_json(planned)}, None)
         else:
-            _Drive(self, reply, timeout_s, steps).next_step()
+            _MembershipChange(self, reply, timeout_s, steps).next_step()
 
 
 def _node_id(parameters: dict[str, Any]) -> str:
@@ -121,42 +113,31 @@ def _node_id(parameters: dict[str, Any]) -> str:
     return node
 
 
-def _never(text: str, next_step: str) -> ChangeRefused:
+def _refused(text: str, next_step: str = "fencepost member list") -> ChangeRefused:
     return ChangeRefused(text, next_step=next_step)
 
 
-def _member_already(configuration: Configuration, node: str) -> tuple[str, str]:
-    if node in configuration.learners:
-        return f"{node} is a learner of this cluster already", f"fencepost member promote {node}"
-    return f"{node} is a member of this cluster already", "fencepost member list"
-
-
-class _Drive:
+class _MembershipChange:
     """One change of members on its way: step by step, each until it is committed (``questions.ChangeSink``)."""
 
     def __init__(self, calls: MemberCalls, reply: Reply, timeout_s: float, steps: list[Change]) -> None:
         self._calls = calls
         self._loop = calls.loop
         self._steps = steps
+        self._node = steps[0].node_id
         self._done = 0
         self._committing = False
         """The step was given to the core, and may be in the log: its end is unknown until it is heard."""
         self._why_not_yet = "the leader has not looked at it yet"
-        self._call = SlowCall(calls.loop, calls.timers, reply, timeout_s, self._overdue)
+        self._call = PendingCall(calls.loop, reply, timeout_s, self._overdue)
         pause_ns = calls.loop.raft.options.heartbeat_interval
         self._pause_s = pause_ns / 1e9
         self._last_try_ns = calls.loop.now() + int(timeout_s * 1e9) - 2 * pause_ns
         """A step that is begun just before the end could only be answered with an unknown one."""
 
-    @property
-    def _node(self) -> str:
-        return self._steps[0].node_id
-
     def next_step(self) -> None:
         self._committing = True
         self._loop.change_configuration([self._steps[self._done]], self._call.contained_sink(self))
-
-    # -- ChangeSink -------------------------------------------------------------------------------
 
     def refused(self, refusal: Refused) -> None:
         self._committing = False
@@ -192,8 +173,6 @@ class _Drive:
 
     def unknown(self) -> None:
         self._call.fail(unknown(f"the change of {self._node} was committed", "fencepost member list"))
-
-    # -- the end ----------------------------------------------------------------------------------
 
     def _overdue(self) -> FencepostError:
         if self._committing:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from ...core.configuration import Configuration
@@ -26,37 +27,26 @@ LIST_SCAN_MAX = 50_000
 """Commands scanned per call. A page may be short; ``next_after`` says where to continue."""
 
 
+@dataclass(kw_only=True)
 class NodeQueries:
     """``status``, ``command.get``, ``command.list``, ``member.list`` and ``events``."""
 
-    def __init__(
-        self,
-        *,
-        loop: RaftLoop,
-        machine: OutboxMachine,
-        identity: dict[str, Any],
-        links: Callable[[], dict[str, dict[str, Any]]],
-        resources: Callable[[], dict[str, dict[str, Any]]],
-        waiting_reason: Callable[[Operation], str],
-        leader_address: Callable[[str], str],
-        addresses: Callable[[], Mapping[str, str]] = dict,
-        disk: Callable[[], dict[str, Any]] = dict,
-        happened: Callable[[int], list[dict[str, Any]]] = lambda number: [],
-    ) -> None:
-        """``identity`` is copied into every status. ``links()``, ``resources()`` and ``disk()`` describe peers,
-        resources and the log's disk. ``addresses()`` maps node ids to peer addresses. ``happened(number)`` returns this
-        node's local events after that number."""
-        self._loop = loop
-        self._machine = machine
-        self._identity = identity
-        self._links = links
-        self._resources = resources
-        self._waiting_reason = waiting_reason
-        self._leader_address = leader_address
-        self._addresses = addresses
-        self._disk = disk
-        self._happened = happened
-        self._started_at = loop.now()
+    loop: RaftLoop
+    machine: OutboxMachine
+    identity: dict[str, Any]
+    """Copied into every status."""
+    links: Callable[[], dict[str, dict[str, Any]]]
+    resources: Callable[[], dict[str, dict[str, Any]]]
+    waiting_reason: Callable[[Operation], str]
+    leader_address: Callable[[str], str]
+    addresses: Callable[[], Mapping[str, str]] = dict
+    """Peer addresses by node id."""
+    disk: Callable[[], dict[str, Any]] = dict
+    happened: Callable[[int], list[dict[str, Any]]] = lambda number: []
+    """This node's local events after the given number."""
+
+    def __post_init__(self) -> None:
+        self._started_at = self.loop.now()
 
     def methods(self) -> dict[str, Callable[[dict[str, Any]], Any]]:
         return {
@@ -68,26 +58,26 @@ class NodeQueries:
         }
 
     def status(self, parameters: dict[str, Any]) -> dict[str, Any]:
-        raft = self._loop.raft
-        links = self._links()
-        resources = self._resources()
+        raft = self.loop.raft
+        links = self.links()
+        resources = self.resources()
         for peer, progress in raft.progress.items():
             if peer in links:
                 links[peer]["match_index"] = progress.match_index
                 links[peer]["replicating"] = progress.state is ProgressState.REPLICATE
                 links[peer]["snapshot"] = _snapshot_progress(progress)
-        election = self._machine.elections[-1] if self._machine.elections else None
+        election = self.machine.elections[-1] if self.machine.elections else None
         return {
-            **self._identity,
+            **self.identity,
             "role": raft.role.value,
             "term": raft.current_term,
             "leader": raft.leader,
             "last_leader": self._last_leader(),
-            "leader_client_address": self._leader_address(raft.leader) if raft.leader else "",
-            "confirmed": raft.role is Role.LEADER and self._loop.holds_lease(),
+            "leader_client_address": self.leader_address(raft.leader) if raft.leader else "",
+            "confirmed": raft.role is Role.LEADER and self.loop.holds_lease(),
             "commit_index": raft.commit_index,
             "last_index": raft.log.last_index,
-            "applied_index": self._loop.applier.last_applied,
+            "applied_index": self.loop.applier.last_applied,
             "writes": raft.write_sequence,
             "voters": list(raft.configuration.voters),
             "outgoing": list(raft.configuration.outgoing),
@@ -97,27 +87,27 @@ class NodeQueries:
             "first_index": raft.log.first_index,
             "snapshot_index": 0 if raft.snapshot is None else raft.snapshot.last_index,
             "peers": links,
-            "disk": self._disk(),
-            "clock": self._loop.cluster_time.status(),
+            "disk": self.disk(),
+            "clock": self.loop.cluster_time.status(),
             "resources": resources,
             "undefined": {
                 name: len(waiting)
-                for name, waiting in self._machine.pending.items()
+                for name, waiting in self.machine.pending.items()
                 if waiting and name not in resources
             },
             "last_election": None if election is None else self._election(election),
-            "longest_loop_lag_ms": self._loop.longest_lag_ns / 1e6,
+            "longest_loop_lag_ms": self.loop.longest_lag_ns / 1e6,
             "state_digest": self._state_digest(),
             "outbox": self._outbox(),
-            "uptime_s": (self._loop.now() - self._started_at) / 1e9,
+            "uptime_s": (self.loop.now() - self._started_at) / 1e9,
             "pid": os.getpid(),
         }
 
     def member_list(self, parameters: dict[str, Any]) -> dict[str, Any]:
         """The members of this node's current configuration; on the leader, with their progress."""
-        raft = self._loop.raft
+        raft = self.loop.raft
         configuration = raft.configuration
-        addresses, links = self._addresses(), self._links()
+        addresses, links = self.addresses(), self.links()
         members = []
         for node in configuration.members:
             progress = raft.progress.get(node)
@@ -136,7 +126,7 @@ class NodeQueries:
             )
         return {
             "members": members,
-            "incarnation": self._identity.get("incarnation"),
+            "incarnation": self.identity.get("incarnation"),
             "configuration": configuration_json(configuration),
             "configuration_index": raft.configuration_index,
             "committed": raft.configuration_index <= raft.commit_index,
@@ -144,7 +134,7 @@ class NodeQueries:
 
     def _outbox(self) -> dict[str, Any]:
         """Retention counts and the done watermark."""
-        machine = self._machine
+        machine = self.machine
         return {
             "operations": len(machine.operations),
             "forgotten": machine.forgotten,
@@ -157,9 +147,9 @@ class NodeQueries:
 
     def _state_digest(self) -> dict[str, Any] | None:
         """This node's last point of comparison with the others; None where nothing is compared."""
-        if self._loop.divergence is None:
+        if self.loop.divergence is None:
             return None
-        ledger = self._loop.divergence.ledger
+        ledger = self.loop.divergence.ledger
         index, digests = ledger.newest or (0, {})
         return {
             "index": index,
@@ -170,10 +160,10 @@ class NodeQueries:
 
     def _last_leader(self) -> dict[str, Any] | None:
         """The previous leader, while there is no current one."""
-        last = self._loop.last_leader
-        if last is None or self._loop.raft.leader:
+        last = self.loop.executor.last_leader
+        if last is None or self.loop.raft.leader:
             return None
-        return {"node": last[0], "heard_s_ago": (self._loop.now() - last[1]) / 1e9}
+        return {"node": last[0], "heard_s_ago": (self.loop.now() - last[1]) / 1e9}
 
     @staticmethod
     def _election(record: Any) -> dict[str, Any]:
@@ -188,19 +178,19 @@ class NodeQueries:
 
     def command_get(self, parameters: dict[str, Any]) -> dict[str, Any]:
         operation_id = str(parameters.get("id", ""))
-        operation = self._machine.operations.get(operation_id)
+        operation = self.machine.operations.get(operation_id)
         confirmed = parameters.get("consistency") not in (None, Consistency.STALE)
         if operation is None and not confirmed and not self._knows_every_command():
             # "Not found" may make the caller resubmit under a new id, so it must be certain. A follower,
             # an isolated leader or one that has not caught up cannot be.
             raise NotLeader(
-                f"no command {operation_id!r} is applied on node {self._identity['node_id']}, "
+                f"no command {operation_id!r} is applied on node {self.identity['node_id']}, "
                 "which is not the leader or does not know yet what others have committed",
                 next_step="ask again, or another node",
             )
         if operation is None:
             raise NotFound(
-                f"no command {operation_id!r} is applied on node {self._identity['node_id']}",
+                f"no command {operation_id!r} is applied on node {self.identity['node_id']}",
                 next_step="fencepost command list",
             )
         body = self._summary(operation)
@@ -210,7 +200,7 @@ class NodeQueries:
         body["next_try_ns"] = operation.next_try_ns or None
         body["cancel_asked_ns"] = operation.cancel_ns or None
         body["may_have_been_applied"] = operation.unsure or operation.state is OperationState.IN_DOUBT
-        body["waiting_reason"] = "" if operation.state in TERMINAL else self._waiting_reason(operation)
+        body["waiting_reason"] = "" if operation.state in TERMINAL else self.waiting_reason(operation)
         body["history"] = [
             {
                 "index": row.index,
@@ -226,7 +216,7 @@ class NodeQueries:
 
     def _knows_every_command(self) -> bool:
         """Whether what was committed before this moment is applied here, as far as the lease tells."""
-        return self._loop.holds_lease() and self._loop.applier.last_applied >= self._loop.term_start_index()
+        return self.loop.holds_lease() and self.loop.applier.last_applied >= self.loop.term_start_index()
 
     def _summary(self, operation: Operation) -> dict[str, Any]:
         return {
@@ -258,7 +248,7 @@ class NodeQueries:
         after = int(parameters.get("after_index") or 0)
         found: list[dict[str, Any]] = []
         next_after = last = size = 0
-        operations = self._machine.in_order
+        operations = self.machine.in_order
         start = bisect_right(operations, after, key=lambda each: each.index)
         for position in range(start, len(operations)):
             operation = operations[position]
@@ -266,7 +256,7 @@ class NodeQueries:
                 next_after = last
                 break
             last = operation.index
-            if self._machine.by_index.get(operation.index) is not operation:
+            if self.machine.by_index.get(operation.index) is not operation:
                 continue  # Expired, but not yet swept from the list.
             if (
                 (not states or operation.state in states)
@@ -281,7 +271,7 @@ class NodeQueries:
     def events(self, parameters: dict[str, Any]) -> dict[str, Any]:
         after = int(parameters.get("after_index") or 0)
         return {
-            "elections": [self._election(record) for record in self._machine.elections if record.index > after],
+            "elections": [self._election(record) for record in self.machine.elections if record.index > after],
             "activations": [
                 {
                     "index": record.index,
@@ -292,10 +282,10 @@ class NodeQueries:
                     "returned": record.returned,
                     "in_doubt": record.in_doubt,
                 }
-                for record in self._machine.activations
+                for record in self.machine.activations
                 if record.index > after
             ],
-            "happened": self._happened(int(parameters.get("after_number") or 0)),
+            "happened": self.happened(int(parameters.get("after_number") or 0)),
         }
 
 

@@ -8,17 +8,17 @@ from typing import Any
 from ...core.errors import CommandInvalid, NotFound
 from ...ports import Connection
 from ..reads import Consistency, LocalReads, consistency_of
-from .calls import Query, SlowQuery, request_failure
+from .calls import AdminCall, Query, request_failure
 
 CONFIRMED = frozenset({"command.get", "command.list", "member.list"})
 """Methods that are linearizable unless a client asks for something else. The others tell what this node
 happens to know, and say so."""
 
 
-class CallDesk:
+class CallRouter:
     """Every answer of a question is labelled with ``read``: how it was confirmed, and how old it may be."""
 
-    def __init__(self, reads: LocalReads, queries: Mapping[str, Query], slow_queries: Mapping[str, SlowQuery]) -> None:
+    def __init__(self, reads: LocalReads, queries: Mapping[str, Query], slow_queries: Mapping[str, AdminCall]) -> None:
         self.queries = dict(queries)
         self.slow_queries = dict(slow_queries)
         self._reads = reads

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...core.errors import FencepostError, TransferRefused
 from ...core.events import Refused
 from ...logs import get_logger
 from ..loop import RaftLoop
-from .calls import Reply, SlowCall, SlowQuery, not_leader, refused_as, timeout_of, unknown
+from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
 
 _LOG = get_logger("fencepost.node")
 
@@ -30,157 +31,91 @@ class Draining(Protocol):
     def end_drain(self) -> None: ...
 
 
-class HandoverCalls:
-    """Slow calls, and :meth:`hand_over` for a node that is about to stop."""
+@dataclass
+class TransferCalls:
+    """Transfers on an operator's request, and before a planned stop."""
 
-    def __init__(
-        self,
-        loop: RaftLoop,
-        timers: asyncio.AbstractEventLoop,
-        effects: Draining,
-        *,
-        leader_address: Callable[[str], str],
-    ) -> None:
-        self.loop = loop
-        self.timers = timers
-        self.effects = effects
-        self.leader_address = leader_address
+    loop: RaftLoop
+    effects: Draining
+    leader_address: Callable[[str], str]
 
-    def methods(self) -> dict[str, SlowQuery]:
+    def methods(self) -> dict[str, AdminCall]:
         return {"cluster.transfer_leader": self.transfer_leader, "cluster.step_down": self.step_down}
 
     def transfer_leader(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``target`` (empty: whoever has the most of the log), ``timeout_s``."""
-        self._check_leads()
-        _Transfer(self, reply, timeout_of(parameters), str(parameters.get("target") or "")).begin()
+        """``target`` (default: the most up-to-date follower), ``timeout_s``."""
+        require_leader(self.loop, self.leader_address)
+        timeout_s, target = timeout_of(parameters), str(parameters.get("target") or "")
+        extra: dict[str, bool] = {}
+
+        def finish(body: Any, error: BaseException | None) -> None:
+            self.effects.end_drain()
+            reply(body and body | extra, error)
+
+        def transfer(drained: bool) -> None:
+            if not extra and not call.ended:  # The first of "drained" and "waited long enough" counts.
+                extra["drained"] = drained
+                self.loop.transfer_leadership(target, call.contained_sink(_TransferSink(self, call)))
+
+        call = PendingCall(self.loop, finish, timeout_s, _no_leader_seen)
+        call.later(min(timeout_s / 2, DRAIN_S), lambda: transfer(False))
+        self.effects.begin_drain(lambda: transfer(True))
 
     def step_down(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``timeout_s``. Answered once somebody leads again."""
-        self._check_leads()
+        """``timeout_s``. Replies once there is a leader again, which may be this node."""
+        require_leader(self.loop, self.leader_address)
         timeout_s = timeout_of(parameters)
-        sink = _Elected(self, reply, timeout_s)
+        call = PendingCall(self.loop, reply, timeout_s, _no_leader_seen)
+        sink = call.contained_sink(_TransferSink(self, call, may_be_reelected=True))
         self.loop.transfers.begun(sink, self.loop.now() + int(timeout_s * 1e9))
         self.loop.step_down("an operator asked for it")
 
     async def hand_over(self, timeout_s: float) -> str:
-        """Give leadership to the best follower, if this node has it: the leader then, or the empty string.
+        """Transfer leadership before a planned stop, with effects already drained. Returns the leader, or "".
 
-        For a node that is about to stop, whose effects have been drained. Never raises for a transfer that
-        does not succeed: the node stops all the same.
+        A failed transfer is only logged, because the node stops either way.
         """
         if self.loop.raft.leader != self.loop.raft.node_id:
             return self.loop.raft.leader
-        heard: asyncio.Future[str] = self.timers.create_future()
-        self.loop.transfer_leadership("", _Heard(heard))
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await heard
-        except TimeoutError:
-            _LOG.warning("nobody has taken over in time", seconds=timeout_s)
-            return ""
+        leader: asyncio.Future[str] = self.loop.event_loop.create_future()
+        timed_out = _no_leader_seen()
 
-    def _check_leads(self) -> None:
-        raft = self.loop.raft
-        if raft.leader != raft.node_id:
-            raise not_leader(raft.leader, self.leader_address)
+        def finish(body: Any, error: BaseException | None) -> None:
+            if error is timed_out:
+                _LOG.warning("nobody has taken over in time", seconds=timeout_s)
+            elif error is not None:
+                _LOG.warning("leadership not handed over", reason=str(error))
+            if not leader.done():
+                leader.set_result(body["leader"] if body else "")
+
+        call = PendingCall(self.loop, finish, timeout_s, lambda: timed_out)
+        self.loop.transfer_leadership("", _TransferSink(self, call))
+        return await leader
 
 
-class _Heard:
-    """Completes a future with the new leader (``requests.TransferSink``)."""
+@dataclass
+class _TransferSink:
+    """Replies to a call with the next leader."""
 
-    def __init__(self, future: asyncio.Future[str]) -> None:
-        self._future = future
+    calls: TransferCalls
+    call: PendingCall
+    may_be_reelected: bool = False
 
     def done(self, leader: str, term: int) -> None:
-        self._set(leader, "")
+        self.call.answer({"leader": leader, "term": term})
 
     def refused(self, refusal: Refused) -> None:
-        self._set("", refusal.detail or refusal.code)
+        self.call.fail(refused_as(refusal, self.calls.leader_address, "fencepost status"))
 
     def ended(self, reason: str) -> None:
-        self._set("", reason)
+        if self.may_be_reelected:
+            self.done(self.calls.loop.raft.leader, self.calls.loop.raft.current_term)
+        else:
+            self.call.fail(TransferRefused(f"{reason}; this node leads on", next_step="fencepost status"))
 
     def unknown(self) -> None:
-        self._set("", "nobody was heard of who leads")
-
-    def _set(self, leader: str, why_not: str) -> None:
-        if why_not:
-            _LOG.warning("leadership not handed over", reason=why_not)
-        if not self._future.done():
-            self._future.set_result(leader)
+        self.call.fail(_no_leader_seen())
 
 
-class _Transfer:
-    """One transfer that an operator asked for (``requests.TransferSink``)."""
-
-    def __init__(self, calls: HandoverCalls, reply: Reply, timeout_s: float, target: str) -> None:
-        self._calls = calls
-        self._target = target
-        self._asked = False
-        self._drained = False
-        self._draining = True
-        self._drain_s = min(timeout_s / 2, DRAIN_S)
-        self._call = SlowCall(calls.loop, calls.timers, reply, timeout_s, self._overdue)
-
-    def begin(self) -> None:
-        self._call.later(self._drain_s, self._ask)
-        self._calls.effects.begin_drain(self._idle)
-
-    def _idle(self) -> None:
-        self._drained = not self._asked
-        self._ask()
-
-    def _ask(self) -> None:
-        if not self._asked and not self._call.ended:
-            self._asked = True
-            self._calls.loop.transfer_leadership(self._target, self._call.contained_sink(self))
-
-    def done(self, leader: str, term: int) -> None:
-        self._end_drain()
-        self._call.answer({"leader": leader, "term": term, "drained": self._drained})
-
-    def refused(self, refused: Refused) -> None:
-        self._end_drain()
-        self._call.fail(refused_as(refused, self._calls.leader_address, "fencepost status"))
-
-    def ended(self, reason: str) -> None:
-        self._end_drain()
-        self._call.fail(TransferRefused(f"{reason}; this node leads on", next_step="fencepost status"))
-
-    def unknown(self) -> None:
-        self._end_drain()
-        self._call.fail(unknown("somebody else leads now", "fencepost status"))
-
-    def _overdue(self) -> FencepostError:
-        self._end_drain()
-        return unknown("somebody else will lead", "fencepost status")
-
-    def _end_drain(self) -> None:
-        if self._draining:
-            self._draining = False
-            self._calls.effects.end_drain()
-
-
-class _Elected:
-    """Waits for whoever leads after a leader has stepped down (``requests.TransferSink``)."""
-
-    def __init__(self, calls: HandoverCalls, reply: Reply, timeout_s: float) -> None:
-        self._calls = calls
-        self._call = SlowCall(calls.loop, calls.timers, reply, timeout_s, self._overdue)
-
-    def done(self, leader: str, term: int) -> None:
-        self._call.answer({"leader": leader, "term": term})
-
-    def refused(self, refused: Refused) -> None:
-        self.unknown()
-
-    def ended(self, reason: str) -> None:
-        """It was elected itself."""
-        raft = self._calls.loop.raft
-        self._call.answer({"leader": raft.leader, "term": raft.current_term})
-
-    def unknown(self) -> None:
-        self._call.fail(self._overdue())
-
-    def _overdue(self) -> FencepostError:
-        return unknown("anybody leads; this node stepped down", "fencepost status")
+def _no_leader_seen() -> FencepostError:
+    return unknown("a new leader was elected", "fencepost status")

@@ -8,13 +8,11 @@ index (a read, a proposal, the barrier before effects) waits for what is *applie
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
 
 from ...core.entry import Entry, Snapshot
-from ...core.events import Event, SnapshotNotTaken
-from ...core.step import Raft
-from ..entries import EntryReading
-from .machines import Applier
+from ...core.events import SnapshotNotTaken
+from ..handle import LoopHandle
+from ..log_reader import LogReader
 
 PIECE_ENTRIES = 1000
 """Applied in one go; more waits for the loop's next turn."""
@@ -24,23 +22,7 @@ CHUNK_ENTRIES = 16_384
 CHUNK_BYTES = 4 << 20
 
 
-class ApplyingLoop(Protocol):
-    """The part of the node's loop that applying needs."""
-
-    @property
-    def stopped(self) -> bool: ...
-
-    def now(self) -> int: ...
-
-    def feed(self, event: Event) -> None: ...
-
-    def wake(self) -> None: ...
-
-    def soon(self, callback: Callable[[], None]) -> None:
-        """Call it in a turn of its own; what it raises ends the node."""
-
-
-class Applying:
+class ApplyBacklog:
     """Carries out ``apply_to`` and ``take_snapshot`` of the core's effects, strictly in order.
 
     ``entries`` is set after construction; without it everything has to be in memory.
@@ -48,17 +30,16 @@ class Applying:
 
     def __init__(
         self,
-        raft: Raft,
-        applier: Applier,
-        loop: ApplyingLoop,
+        loop: LoopHandle,
+        reader: Callable[[], LogReader],
         *,
         applied: Callable[[list[Entry]], None],
         take: Callable[[Snapshot], None],
     ) -> None:
         """``applied(entries)`` applies them and tells everybody; ``take(label)`` captures the state as it is then."""
-        self.entries: EntryReading | None = None
-        self._raft = raft
-        self._applier = applier
+        self._reader = reader
+        self._raft = loop.raft
+        self._applier = loop.applier
         self._loop = loop
         self._applied = applied
         self._take = take
@@ -76,7 +57,7 @@ class Applying:
         if index > self._apply_to:
             self._apply_to = index
             if not self._scheduled:
-                self._go_on()
+                self._advance()
 
     def snapshot(self, label: Snapshot) -> None:
         """Take a snapshot of exactly this index: now, or on the way."""
@@ -95,7 +76,7 @@ class Applying:
 
     # -- one piece --------------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         first, last = self._applier.last_applied + 1, self._limit()
         if first > last:
             return
@@ -108,12 +89,12 @@ class Applying:
         self._take_due()
         if self._applier.last_applied < self._limit() and not self._loop.stopped:
             self._scheduled = True
-            self._loop.soon(self._go_on_later)
+            self._loop.soon(self._advance_later)
 
-    def _go_on_later(self) -> None:
+    def _advance_later(self) -> None:
         self._scheduled = False
         if not self._loop.stopped:
-            self._go_on()
+            self._advance()
             self._loop.wake()
 
     def _limit(self) -> int:
@@ -145,10 +126,8 @@ class Applying:
         last = min(self._apply_to, self._raft.log.window_start - 1, first + CHUNK_ENTRIES - 1)
         if self._reading_from or len(self._ready) > CHUNK_ENTRIES // 2 or first > last:
             return
-        if self.entries is None:
-            raise AssertionError(f"entry {first} is to be applied and is on disk only, on a node that reads none back")
         self._reading_from = first
-        self.entries.for_applying(first, last, CHUNK_BYTES, self._was_read)
+        self._reader().read(first, last, CHUNK_BYTES, self._was_read)
 
     def _was_read(self, entries: list[Entry] | None) -> None:
         first, self._reading_from = self._reading_from, 0
@@ -161,4 +140,4 @@ class Applying:
             self._ready += entries
         # Otherwise the state was replaced meanwhile.
         if not self._scheduled:
-            self._go_on_later()
+            self._advance_later()

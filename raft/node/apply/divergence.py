@@ -8,18 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
-from ...core.configuration import Configuration
 from ...core.entry import Entry, Snapshot
 from ...core.errors import StateDiverged
-from ...core.events import RoleChange, TransferBegun, TransferEnded
 from ...core.messages import MachineDigest, Message, StateDigest
 from ...core.options import SECOND
-from ...core.step import Raft
 from ...logs import get_logger
+from ..handle import LoopHandle
+from ..observers import LoopObserver
 from .digests import DigestLedger, Digests, Finding, Standing
-from .machines import Applier
 
 _LOG = get_logger("fencepost.node")
 
@@ -27,33 +25,21 @@ REPEAT_NS = 5 * SECOND
 """A node's last point is told again after so long: to those who were away, or came back to it."""
 
 
-class DivergingLoop(Protocol):
-    """The part of the node's loop that this needs."""
-
-    raft: Raft
-    applier: Applier
-
-    def end_diverged(self, error: StateDiverged) -> None:
-        """Give up leadership, then end the node."""
-
-
-class DivergenceWatch:
+class DivergenceWatch(LoopObserver):
     """A :class:`~.observers.LoopObserver`. ``send(to, message)`` hands a message to the transport."""
 
-    def __init__(self, loop: DivergingLoop, send: Callable[[str, Message], None]) -> None:
+    def __init__(self, loop: LoopHandle, send: Callable[[str, Message], None]) -> None:
         self._loop = loop
         self._send = send
         self.ledger = DigestLedger(loop.raft.node_id)
         self._repeat_at = 0
-
-    # -- what happens here --------------------------------------------------------------------------
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         points = self._loop.applier.take_points()
         for index, digests in points:
             configuration = self._loop.raft.configuration_at(index)[1]
             found = self.ledger.reached(index, digests, configuration)
-            self._tell(index, digests)
+            self._broadcast(index, digests)
             self._judge(found)
 
     def restored(self, snapshot: Snapshot) -> None:
@@ -66,19 +52,7 @@ class DivergenceWatch:
         self._repeat_at = now + REPEAT_NS
         newest = self.ledger.newest
         if newest is not None:
-            self._tell(*newest)
-
-    def role_changed(self, change: RoleChange) -> None: ...
-
-    def configuration_changed(self, configuration: Configuration) -> None: ...
-
-    def transfer_begun(self, transfer: TransferBegun) -> None: ...
-
-    def transfer_ended(self, transfer: TransferEnded) -> None: ...
-
-    def stopped(self) -> None: ...
-
-    # -- what others say ----------------------------------------------------------------------------
+            self._broadcast(*newest)
 
     def heard(self, source: str, message: StateDigest) -> None:
         if source not in self._loop.raft.configuration.members:
@@ -87,9 +61,7 @@ class DivergenceWatch:
         with suppress(StateDiverged):  # The node has ended; nobody is there to be told on this way.
             self._judge(self.ledger.heard(source, message.index, theirs))
 
-    # -- both -----------------------------------------------------------------------------------------
-
-    def _tell(self, index: int, digests: Digests) -> None:
+    def _broadcast(self, index: int, digests: Digests) -> None:
         message = StateDigest(index, [MachineDigest(kind, digests[kind]) for kind in sorted(digests)])
         raft = self._loop.raft
         for member in raft.configuration.members:

@@ -24,7 +24,7 @@ FORGETTING_PAUSE_NS = 60 * 1_000_000_000
 the time that it remembers."""
 
 
-class DueTimes:
+class Deadlines:
     """Of one tenure."""
 
     def __init__(self, machine: OutboxMachine, token: FencingToken, proposer: Proposer) -> None:

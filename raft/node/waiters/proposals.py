@@ -11,17 +11,19 @@ one term. Its waiters hear exactly one of:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, MutableSequence, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
-from ..core.entry import Entry
+from ...core.entry import Entry
 
 
 class ProposalSink(Protocol):
     """What hears of a batch of proposals. Called on the node's loop; must not raise."""
 
     def accepted(self, keys: Sequence[Any], first_index: int, term: int) -> None:
-        """Appended at ``first_index`` on. Promises nothing yet."""
+        """Appended at ``first_index`` on. Not committed yet."""
+        return
 
     def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
         """Certainly not appended: ``NOT_LEADER`` or ``BUSY``."""
@@ -33,15 +35,13 @@ class ProposalSink(Protocol):
     def unknown(self, keys: Sequence[Any]) -> None: ...
 
 
+@dataclass(slots=True, eq=False)
 class _Batch:
-    __slots__ = ("expires_at", "first_index", "keys", "sink", "term")
-
-    def __init__(self, sink: ProposalSink, keys: Sequence[Any], first_index: int, term: int) -> None:
-        self.sink = sink
-        self.keys = keys
-        self.first_index = first_index
-        self.term = term
-        self.expires_at = 0
+    sink: ProposalSink
+    keys: Sequence[Any]
+    first_index: int
+    term: int
+    expires_at: int = 0
 
 
 class Waiters:
@@ -69,46 +69,38 @@ class Waiters:
             if not kept:
                 self._overtaken.append(batches.pop())
                 continue
-            rest = _Batch(overtaken.sink, overtaken.keys[kept:], first_index, overtaken.term)
-            rest.expires_at = overtaken.expires_at
+            rest = replace(overtaken, keys=overtaken.keys[kept:], first_index=first_index)
             self._overtaken.append(rest)
             overtaken.keys = overtaken.keys[:kept]
         batches.append(_Batch(sink, keys, first_index, term))
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         """These consecutive entries were applied: end every waiter that they decide."""
-        if self._overtaken:
-            self._decide_overtaken(entries, results)
-        if not self._batches:
-            return
-        start = entries[0].index
-        last = entries[-1].index
-        kept: list[_Batch] = []
-        while self._batches and self._batches[0].first_index <= last:
-            batch = self._batches.popleft()
-            begin = max(batch.first_index - start, 0)
-            end = min(batch.first_index + len(batch.keys) - 1, last) - start + 1
-            count = end - begin
-            keys = batch.keys if count == len(batch.keys) else batch.keys[:count]
-            self._decide(batch, keys, entries[begin:end], results[begin:end])
-            if count < len(batch.keys):
-                batch.keys = batch.keys[count:]
-                batch.first_index += count
-                kept.append(batch)
-        self._batches.extendleft(reversed(kept))
+        if self._batches or self._overtaken:
+            start = entries[0].index
+            for batch in self._take(entries[-1].index):
+                part = slice(batch.first_index - start, batch.first_index - start + len(batch.keys))
+                self._decide(batch, batch.keys, entries[part], results[part])
 
-    def _decide_overtaken(self, entries: list[Entry], results: list[Any]) -> None:
-        start, last = entries[0].index, entries[-1].index
-        batches, self._overtaken = self._overtaken, []
-        for batch in batches:
-            count = min(batch.first_index + len(batch.keys) - 1, last) - batch.first_index + 1
-            if count > 0:
-                begin = batch.first_index - start
-                self._decide(batch, batch.keys[:count], entries[begin : begin + count], results[begin : begin + count])
-                batch.keys = batch.keys[count:]
-                batch.first_index += count
-            if batch.keys:
-                self._overtaken.append(batch)
+    def _take(self, last_index: int) -> Iterator[_Batch]:
+        """Remove the waiters up to ``last_index``, splitting batches that reach beyond it.
+
+        One batch at a time: if a sink raises, the rest are still here to be answered when the node stops.
+        """
+        for batch in [each for each in self._overtaken if each.first_index <= last_index]:
+            yield self._split_off(self._overtaken, batch, last_index)
+        while self._batches and self._batches[0].first_index <= last_index:
+            yield self._split_off(self._batches, self._batches[0], last_index)
+
+    @staticmethod
+    def _split_off(batches: MutableSequence[_Batch], batch: _Batch, last_index: int) -> _Batch:
+        count = last_index - batch.first_index + 1
+        if count >= len(batch.keys):
+            batches.remove(batch)
+            return batch
+        head = _Batch(batch.sink, batch.keys[:count], batch.first_index, batch.term)
+        batch.keys, batch.first_index = batch.keys[count:], last_index + 1
+        return head
 
     @staticmethod
     def _decide(batch: _Batch, keys: Sequence[Any], entries: list[Entry], results: list[Any]) -> None:
@@ -125,20 +117,8 @@ class Waiters:
     def superseded(self, last_index: int) -> None:
         """The state up to ``last_index`` has come as a snapshot: what was committed there nobody here can
         tell, so everybody who waits for an index up to it hears unknown."""
-        kept: dict[bool, list[_Batch]] = {True: [], False: []}
-        ended: list[tuple[_Batch, Sequence[Any]]] = []
-        for overtaken, batches in ((True, self._overtaken), (False, self._batches)):
-            for batch in batches:
-                count = min(max(last_index - batch.first_index + 1, 0), len(batch.keys))
-                if count:
-                    ended.append((batch, batch.keys[:count]))
-                    batch.keys = batch.keys[count:]
-                    batch.first_index += count
-                if batch.keys:
-                    kept[overtaken].append(batch)
-        self._overtaken, self._batches = kept[True], deque(kept[False])
-        for batch, keys in ended:
-            batch.sink.unknown(keys)
+        for batch in self._take(last_index):
+            batch.sink.unknown(batch.keys)
 
     def leadership_lost(self, expires_at: int) -> None:
         """Nothing proposed so far is certain any more: it ends by ``expires_at`` at the latest."""

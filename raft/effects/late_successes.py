@@ -8,7 +8,6 @@ resource cannot be asked. So it is kept, and put on record when this node leads 
 from __future__ import annotations
 
 from functools import partial
-from typing import NamedTuple
 
 from ..core.token import FencingToken
 from ..logs import get_logger
@@ -22,18 +21,11 @@ LATE_ROWS_MAX = 10_000
 """Kept by one process; more than this many effects are hardly ever under way at once."""
 
 
-class _Late(NamedTuple):
-    resource: str
-    token: FencingToken
-    """Of the leader that carried them out."""
-    rows: list[OutcomeRow]
-
-
 class LateSuccesses:
     """Kept from one tenure to the next."""
 
     def __init__(self) -> None:
-        self._kept: list[_Late] = []
+        self._kept: list[Outcome] = []
 
     def __len__(self) -> int:
         return sum(len(late.rows) for late in self._kept)
@@ -43,11 +35,11 @@ class LateSuccesses:
         if len(self) + len(rows) > LATE_ROWS_MAX:
             _LOG.warning("late successes not kept", resource=resource, token=str(token), commands=len(rows))
             return
-        self._kept += [_Late(resource, token, part) for part in in_parts(rows)]
+        self._kept += [Outcome(resource, token, part) for part in in_parts(rows)]
 
     def propose(self, proposer: Proposer) -> None:
         """Put all of them on record. What is recorded already, or again, changes nothing."""
         kept, self._kept = self._kept, []
         for late in kept:
             _LOG.info("late successes recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))
-            propose(proposer, Outcome(*late), failed=partial(self.keep, *late))
+            propose(proposer, late, failed=partial(self.keep, *late))

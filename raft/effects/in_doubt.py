@@ -4,54 +4,47 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
 
 from ..core.errors import FenceError
 from ..logs import get_logger
 from ..outbox.codec import Resolve
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Finding
-from ..ports import Answered, Attempt, Found, QueryableResource, Resource
+from ..ports import Answered, Found, QueryableResource
 from .authority import Authority
-from .batch import checked_answer, text_of
-from .bounds import ANSWER_TIMEOUT_S, bounded
-from .policy import RetryPolicy
-from .proposing import Proposer, propose
-from .runtime import EffectsRuntime
+from .batch import attempt_of, checked_answer, text_of
+from .context import EffectsContext, ManagedResource
+from .proposing import propose
+from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")
 _IN_DOUBT = OperationState.IN_DOUBT
 
 
-class Doubts:
+@dataclass
+class InDoubtResolver:
     """Of one resource, for one tenure. Asks about one command at a time, and only behind its own claim: before it,
     "not applied" could be overtaken by a predecessor's attempt."""
 
-    def __init__(
-        self,
-        *,
-        resource: Resource,
-        authority: Authority,
-        proposer: Proposer,
-        runtime: EffectsRuntime,
-        policy: RetryPolicy,
-        may_ask: Callable[[], bool],
-        on_trouble: Callable[[BaseException], None],
-    ) -> None:
-        """``on_trouble`` is told when the resource has another holder."""
+    _context: EffectsContext
+    _managed: ManagedResource
+    _authority: Authority
+    _is_active: Callable[[], bool]
+    _on_trouble: Callable[[BaseException], None]
+    """Called when the resource refuses the token."""
+
+    def __post_init__(self) -> None:
+        resource = self._managed.resource
         self._resource: QueryableResource | None = resource if isinstance(resource, QueryableResource) else None
-        self._authority = authority
-        self._proposer = proposer
-        self._runtime = runtime
-        self._policy = policy
-        self._may_ask = may_ask
-        self._on_trouble = on_trouble
         self._to_ask: dict[int, Operation] = {}
         self._asked: Operation | None = None
         """Whose answer is awaited."""
 
     @property
     def can_ask(self) -> bool:
-        return self._resource is not None and not self._authority.revoked and self._may_ask()
+        return self._resource is not None and not self._authority.revoked and self._is_active()
 
     def consider(self, operations: Iterable[Operation]) -> None:
         """Ask about those of them that are in doubt."""
@@ -65,7 +58,7 @@ class Doubts:
     ) -> None:
         """Whether an operation was applied; None where that was not told (``within_s`` seconds), UNKNOWN where
         what was told is not final. ``can_ask`` must hold."""
-        resource, attempt = self._resource, _last_attempt(operation)
+        resource, attempt = self._resource, attempt_of(operation, operation.attempt)
         assert resource is not None
 
         def answered(answer: Answered | None, error: BaseException | None) -> None:
@@ -84,15 +77,14 @@ class Doubts:
             async with bounded(within_s, f"resource {resource.name!r} to a question"):
                 return checked_answer(resource.name, await resource.query(attempt))
 
-        self._runtime.run(query, answered)
+        self._context.runtime.run(query, answered)
 
     def _next(self) -> None:
         while self._to_ask and self._asked is None and self.can_ask:
             operation = self._to_ask.pop(next(iter(self._to_ask)))
             if operation.state is _IN_DOUBT:
                 self._asked = operation
-                attempt = operation.attempt
-                self.ask(operation, lambda answer, of=operation, at=attempt: self._heard(of, at, answer))  # type: ignore[misc]
+                self.ask(operation, partial(self._heard, operation, operation.attempt))
 
     def _heard(self, operation: Operation, attempt: int, answer: Answered | None) -> None:
         self._asked = None
@@ -101,26 +93,13 @@ class Doubts:
             entry = Resolve(
                 operation.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
             )
-            propose(self._proposer, entry)
+            propose(self._context.node_loop, entry)
         self._next()
 
     def _finding(self, operation: Operation, answer: Answered) -> Finding | None:
         if answer.found is not Found.NOT_APPLIED:
             return Finding.DONE if answer.found is Found.APPLIED else None
-        if operation.lost >= self._policy.of(operation.effect).lost_max:
+        if operation.lost >= self._managed.retry_policy.of(operation.effect).lost_max:
             return Finding.NOT_DONE  # It may be what kills its executors (S51): once is known, not again.
         # An attempt of this very leader bears the token that is let in, and may still be on its way.
         return None if operation.token == self._authority.token else Finding.ABSENT
-
-
-def _last_attempt(operation: Operation) -> Attempt:
-    return Attempt(
-        operation.operation_id,
-        operation.place,
-        operation.term,
-        operation.effect,
-        operation.lane,
-        operation.payload,
-        operation.digest,
-        operation.attempt,
-    )

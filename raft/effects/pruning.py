@@ -7,14 +7,14 @@ again, so its row has to stay; of one that has ended and is forgotten nobody ask
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from ..core.errors import FenceError
 from ..logs import get_logger
-from ..outbox.machine import OutboxMachine
-from ..ports import PrunableResource, Resource
+from ..ports import PrunableResource
 from .authority import Authority
 from .batch import text_of
-from .runtime import EffectsRuntime
+from .context import EffectsContext, ManagedResource
 
 _LOG = get_logger("fencepost.effects")
 
@@ -25,27 +25,21 @@ ROWS_AT_ONCE = 256
 """In one transaction: nobody else passes the fence meanwhile."""
 
 
-class Forgetting:
+@dataclass
+class Pruner:
     """Of one resource, for one tenure. Nothing of it is on record: what it does may be done again by anybody who leads,
     or left undone."""
 
-    def __init__(
-        self,
-        *,
-        resource: Resource,
-        authority: Authority,
-        machine: OutboxMachine,
-        runtime: EffectsRuntime,
-        may_begin: Callable[[], bool],
-        on_trouble: Callable[[BaseException], None],
-    ) -> None:
-        """``may_begin()``: the resource is claimed and active. ``on_trouble`` is told when it has another holder."""
+    _context: EffectsContext
+    _managed: ManagedResource
+    _authority: Authority
+    _is_active: Callable[[], bool]
+    _on_trouble: Callable[[BaseException], None]
+    """Called when the resource refuses the token."""
+
+    def __post_init__(self) -> None:
+        resource = self._managed.resource
         self._resource: PrunableResource | None = resource if isinstance(resource, PrunableResource) else None
-        self._authority = authority
-        self._machine = machine
-        self._runtime = runtime
-        self._may_begin = may_begin
-        self._on_trouble = on_trouble
         self._due_at = 0
         """How many operations the cluster must have forgotten before the next round."""
         self._below = 0
@@ -53,12 +47,12 @@ class Forgetting:
 
     def pump(self) -> None:
         """Begin a round, if one is due."""
-        if self._resource is None or self._under_way or self._machine.forgotten < self._due_at:
+        if self._resource is None or self._under_way or self._context.machine.forgotten < self._due_at:
             return
-        if not self._may_begin() or not self._authority.valid():
+        if not self._is_active() or not self._authority.valid():
             return
-        below = self._machine.remembers_from()
-        self._due_at = self._machine.forgotten + ROUND
+        below = self._context.machine.remembers_from()
+        self._due_at = self._context.machine.forgotten + ROUND
         if below > self._below:
             self._below = below
             self._forget(self._resource, below)
@@ -78,8 +72,8 @@ class Forgetting:
                 _LOG.warning("rows not forgotten", resource=resource.name, below=below, error=text_of(error))
                 if isinstance(error, FenceError):
                     self._on_trouble(error)
-            elif more and not authority.revoked and self._may_begin():
+            elif more and not authority.revoked and self._is_active():
                 self._forget(resource, below)
 
         self._under_way = True
-        self._runtime.run(forget, ended)
+        self._context.runtime.run(forget, ended)

@@ -1,0 +1,184 @@
+"""One resource during one tenure: claims its fence, activates it, and claims again after an outage."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
+from ..logs import get_logger
+from ..outbox.codec import Activation
+from ..ports import Fence
+from .activation import ActivationState
+from .authority import Authority
+from .batch import checked_fence, text_of
+from .context import EffectsContext
+from .dispatcher import Dispatcher
+from .in_doubt import InDoubtResolver
+from .policy import STEP_DOWNS_MAX
+from .proposing import propose
+from .pruning import Pruner
+from .timeouts import ANSWER_TIMEOUT_S, bounded
+
+_LOG = get_logger("fencepost.effects")
+
+CLAIM_RETRY_MIN_S = 0.1
+CLAIM_RETRY_MAX_S = 2.0
+
+
+class ResourceSession:
+    """Holds the resource's dispatcher, in-doubt resolver and pruner, and decides when they may act."""
+
+    def __init__(
+        self,
+        name: str,
+        context: EffectsContext,
+        authority: Authority,
+        *,
+        on_claimed: Callable[[], None],
+        on_activation_applied: Callable[[ResourceSession], None],
+        on_success: Callable[[], None],
+    ) -> None:
+        self.name = name
+        self._context = context
+        self._managed = managed = context.resources[name]
+        self._authority = authority
+        self._on_claimed = on_claimed
+        self._on_activation_applied = on_activation_applied
+        self._on_success = on_success
+        self._log_fields: dict[str, Any] = {"resource": name, "token": str(authority.token)}
+        self.resource = managed.resource
+        self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded)
+        self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
+        self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
+        self.enter(ActivationState.ELECTED)
+        self.filled = False
+        """The queue has been filled from the replicated state, so new commands must be offered to it."""
+        self.claiming = False
+        self.claim_failures = 0
+        """Failures since the last successful effect. A successful claim alone does not prove the resource healthy."""
+        self.retry: asyncio.TimerHandle | None = None
+        self.overdue: asyncio.TimerHandle | None = None
+        self.last_error = ""
+
+    def enter(self, state: ActivationState) -> None:
+        self.state = state
+        self._managed.measures.entered(state)
+
+    def fill(self) -> None:
+        self.filled = True
+        for operation in self._context.machine.dead.get(self.name, {}).values():
+            self.dispatcher.queue.died(operation)
+        for operation in self._context.machine.pending.get(self.name, {}).values():
+            self.dispatcher.queue.offer(operation)
+
+    def activate(self, draining: bool) -> bool:
+        """Called when the activation entry is applied. Returns whether the resource became active."""
+        if self.claiming or self.retry is not None:
+            return False  # It failed again after that claim: the next claim decides.
+        self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
+        if not draining:
+            self.dispatcher.resume()
+        self._managed.step_downs = 0
+        self._cancel_timers()
+        self.resolver.consider(self._context.machine.pending.get(self.name, {}).values())
+        _LOG.info("resource active", **self._log_fields)
+        return True
+
+    def revoke(self) -> None:
+        self.enter(ActivationState.REVOKED)
+        self.dispatcher.revoke()
+        self._cancel_timers()
+
+    def _cancel_timers(self) -> None:
+        for timer in (self.retry, self.overdue):
+            if timer is not None:
+                timer.cancel()
+        self.retry = self.overdue = None
+
+    def _is_active(self) -> bool:
+        return self.state in (ActivationState.ACTIVE, ActivationState.DRAINING)
+
+    def _succeeded(self) -> None:
+        self.claim_failures = 0
+        self._on_success()
+
+    def claim(self) -> None:
+        if self.claiming or self._authority.revoked:
+            return
+        if self.retry is not None:
+            self.retry.cancel()
+            self.retry = None
+        self.claiming = True
+        self.enter(ActivationState.FENCING)
+        policy = self._managed.activation_policy
+        if policy.required and self.overdue is None:
+            overdue = self._context.node_loop.guarded(self._overdue)
+            self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)
+        token, holder, resource = self._authority.token, self._authority.holder, self.resource
+
+        async def claim() -> Fence | None:
+            async with bounded(ANSWER_TIMEOUT_S, f"resource {self.name!r} to the claim of {token}"):
+                await resource.open()
+                return checked_fence(self.name, await resource.claim(token, holder))
+
+        self._context.runtime.run(claim, self._claimed)
+
+    def _claimed(self, previous: Fence | None, error: BaseException | None) -> None:
+        self.claiming = False
+        if self._authority.revoked:
+            return
+        if error is not None:
+            if isinstance(error, StaleLeader):
+                # Won an election of this cluster, and the resource knows a later generation: terms
+                # have gone backwards somewhere (a restore without a raised incarnation, a foreign cluster).
+                _LOG.error("generation_regression", **self._log_fields, error=text_of(error))
+            self._trouble(error)
+            return
+        self.last_error = ""
+        self.enter(ActivationState.RECONCILING)
+        _LOG.info("fence claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
+        self._on_claimed()
+        entry = Activation(self.name, self._authority.token, self._authority.holder, self.resource.guarantee.value)
+        propose(self._context.node_loop, entry, applied=partial(self._on_activation_applied, self))
+
+    def _trouble(self, error: BaseException) -> None:
+        """A resource refused this node's token, or could not be reached."""
+        if isinstance(error, StaleLeader):
+            self._context.stale_refusals[self.name] += 1
+            _LOG.warning("stale token refused", **self._log_fields, error=text_of(error))
+        if self._authority.revoked:
+            return
+        self.dispatcher.suspend()
+        self.last_error = text_of(error)
+        if isinstance(error, WrongCluster) and error.next_step:
+            self.last_error += f"; {error.next_step}"
+        if isinstance(error, StaleLeader):
+            self._context.node_loop.step_down(f"resource {self.name} has seen a higher token")
+            return
+        if isinstance(error, DuplicateGeneration):
+            _LOG.critical("duplicate_generation", **self._log_fields, error=text_of(error))
+            self._context.node_loop.step_down(f"resource {self.name} has another holder of this token")
+            return
+        # Out of reach, or misconfigured: its own lanes wait in FENCING, the others go on.
+        self.enter(ActivationState.FENCING)
+        if self.claiming or self.retry is not None:
+            return  # Batches that ran side by side fail together; one claim answers for all of them.
+        self.claim_failures += 1
+        delay = min(CLAIM_RETRY_MIN_S * 2 ** min(self.claim_failures - 1, 10), CLAIM_RETRY_MAX_S)
+        code = error.code if isinstance(error, FencepostError) else type(error).__name__
+        _LOG.warning("resource not active", resource=self.name, code=code, error=text_of(error), retry_s=delay)
+        self.retry = self._context.loop.call_later(delay, self._context.node_loop.guarded(self.claim))
+
+    def _overdue(self) -> None:
+        """A required resource has stayed away past its bound: another node may reach it ."""
+        if self._authority.revoked:
+            return
+        self.overdue = None
+        step_down = self._managed.step_downs < STEP_DOWNS_MAX
+        _LOG.error("required resource away", resource=self.name, error=self.last_error, hands_on=step_down)
+        if step_down:
+            self._managed.step_downs += 1
+            self._context.node_loop.step_down(f"required resource {self.name} is not active: {self.last_error}")

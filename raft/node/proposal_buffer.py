@@ -1,0 +1,38 @@
+"""Proposals of one turn, or of as many turns as writes are under way, on their way into one event."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from .waiters.proposals import ProposalSink
+
+
+class Proposal(NamedTuple):
+    """Entries proposed together. ``sink`` gets their results by ``keys``, one per entry."""
+
+    kind: int
+    data: Sequence[bytes]
+    sink: ProposalSink
+    keys: Sequence[Any]
+
+
+class ProposalBuffer:
+    """Clients' proposals, and the leader's own, which go first and are never refused as BUSY."""
+
+    def __init__(self) -> None:
+        self.clients: list[Proposal] = []
+        self.internal: list[Proposal] = []
+        self.client_bytes = 0
+
+    def add(self, proposal: Proposal) -> None:
+        self.client_bytes += sum(map(len, proposal.data))
+        self.clients.append(proposal)
+
+    def take(self) -> list[Proposal]:
+        internal, self.internal = self.internal, []
+        return internal + self.take_clients()
+
+    def take_clients(self) -> list[Proposal]:
+        clients, self.clients, self.client_bytes = self.clients, [], 0
+        return clients

@@ -1,0 +1,73 @@
+"""Requests that wait for a leadership transfer."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from ...core.events import Refused, RoleChange, TransferEnded
+from ...core.step import NEVER
+
+
+class TransferSink(Protocol):
+    """What hears of one transfer of leadership. Called on the node's loop; must not raise.
+
+    One of these, and only one.
+    """
+
+    def done(self, leader: str, term: int) -> None:
+        """Another node leads now. It is the target, unless somebody else was quicker."""
+
+    def refused(self, refusal: Refused) -> None:
+        """Not even begun."""
+
+    def ended(self, reason: str) -> None:
+        """This node leads on."""
+
+    def unknown(self) -> None:
+        """This node does not lead any more, and has not heard who does."""
+
+
+class Transfers:
+    """At most one transfer is under way; several may wait for its end."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[int, TransferSink]] = []
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def begun(self, sink: TransferSink, expires_at: int) -> None:
+        """``sink`` waits until another node leads, or this one for certain, monotonic nanoseconds at the most."""
+        self._waiting.append((expires_at, sink))
+
+    def ended(self, end: TransferEnded) -> None:
+        for sink in self._take():
+            sink.ended(end.reason)
+
+    def role_changed(self, change: RoleChange, node_id: str) -> None:
+        if not self._waiting or not change.leader:
+            return
+        for sink in self._take():
+            if change.leader == node_id:
+                sink.ended("nobody else was elected")
+            else:
+                sink.done(change.leader, change.term)
+
+    def deadline(self) -> int:
+        return min([expires_at for expires_at, _ in self._waiting], default=NEVER)
+
+    def expire(self, now: int) -> None:
+        expired = [sink for expires_at, sink in self._waiting if expires_at <= now]
+        if expired:
+            self._waiting = [each for each in self._waiting if each[0] > now]
+            for sink in expired:
+                sink.unknown()
+
+    def abandon(self) -> None:
+        """The node stops."""
+        for sink in self._take():
+            sink.unknown()
+
+    def _take(self) -> list[TransferSink]:
+        waiting, self._waiting = self._waiting, []
+        return [sink for _, sink in waiting]

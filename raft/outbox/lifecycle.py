@@ -1,0 +1,286 @@
+"""Applies the entries of a command's normal life: submission, dispatch, outcome, and takeover by a new leader."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ..core.entry import Entry
+from ..core.errors import UnknownEntry
+from ..core.token import FencingToken
+from .bookkeeping import (
+    FENCED,
+    begin_change,
+    finish_change,
+    is_certainly_unapplied,
+    is_current,
+    is_fenced,
+    remember,
+    trim_history,
+)
+from .codec import (
+    Activation,
+    Command,
+    Dispatch,
+    Election,
+    Outcome,
+    OutcomeRow,
+    digest,
+)
+from .operation import HistoryRow, Operation, OperationState
+from .retention import is_expired
+from .state import ActivationRecord, ElectionRecord, OutboxState
+from .state_digest import (
+    arrow_check,
+    counters_term,
+    course_term,
+    record_term,
+    row_term,
+    submission_term,
+    sum_of,
+)
+from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger, Verdict
+
+_COMMITTED = OperationState.COMMITTED
+_DISPATCHED = OperationState.DISPATCHED
+_SUCCEEDED = OperationState.SUCCEEDED
+_DEAD = OperationState.DEAD
+_OPEN = frozenset({OperationState.COMMITTED, OperationState.RETRY_WAIT})
+_ON_DISPATCH = TRANSITIONS[Trigger.DISPATCH]
+_TRIGGERS = {
+    int(Verdict.FAILED): Trigger.FAILURE,
+    int(Verdict.DEAD): Trigger.DEATH,
+    int(Verdict.RETRY): Trigger.RETRY,
+    int(Verdict.NOT_ATTEMPTED): Trigger.RELEASE,
+    int(Verdict.IN_DOUBT): Trigger.DOUBT,
+    int(Verdict.UNANSWERED): Trigger.RETRY,
+    int(Verdict.UNHEARD): Trigger.RELEASE,
+}
+_UNSURE = frozenset({int(Verdict.UNANSWERED), int(Verdict.UNHEARD)})
+_FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
+_VERDICTS = frozenset(int(verdict) for verdict in Verdict)
+_new_tuple = tuple.__new__  # A named tuple without its Python-level __new__: half the time, per row.
+
+
+class SubmitResult(NamedTuple):
+    """What became of one submission."""
+
+    operation: Operation
+    """The operation of that id: the one just made, or the one that was there before."""
+    replayed: bool
+    """The same command had been submitted before: this is its stored answer, or joins it."""
+    reused: bool
+    """Another command had been submitted under this id: nothing was accepted (S34)."""
+
+
+class Expired(NamedTuple):
+    """A submission under an id that may have been known and was forgotten: nothing was accepted (S33)."""
+
+    operation_id: str
+
+
+def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitResult | Expired:
+    operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
+    known = state.operations.get(operation_id)
+    if known is not None:
+        # Decided here and not where it was proposed: two nodes may have taken the same id in
+        # at once, and dedupe must be the same on every replica (S33, S34).
+        reused = known.digest != digest(command)
+        return SubmitResult(known, not reused, reused)
+    if state.forgotten_ids_ns and is_expired(state, operation_id):
+        return Expired(operation_id)
+    index, time_ns = entry.index, entry.time_ns
+    operation = Operation(
+        operation_id,
+        resource,
+        effect,
+        lane,
+        payload,
+        digest(command),
+        index,
+        entry.term,
+        time_ns,
+        history=[_new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
+        place=index,
+        not_before_ns=not_before_ns,
+        deadline_ns=deadline_ns,
+    )
+    state.operations[operation_id] = operation
+    state.by_index[index] = operation
+    state.in_order.append(operation)
+    state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))
+    state.place_operation(operation)
+    result: SubmitResult = _new_tuple(SubmitResult, (operation, False, False))
+    return result
+
+
+def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list[Operation]:
+    resource, token, rows = dispatch
+    pending = state.pending.get(resource)
+    if not pending or not is_current(state, entry, resource, token):
+        return []
+    counts, captures = state.counts[resource], state.captures
+    index, time_ns = entry.index, entry.time_ns
+    arrow, terms = arrow_check(index, time_ns, _DISPATCHED, token), state.terms
+    changed = []
+    for operation_index, attempt in rows:
+        operation = pending.get(operation_index)
+        if operation is None or operation.attempt + 1 != attempt or operation.state not in _ON_DISPATCH:
+            continue
+        if operation.not_before_ns > time_ns or 0 < operation.deadline_ns <= time_ns:
+            continue
+        if captures.active:
+            captures.keep(operation)
+        counts[operation.state] -= 1
+        operation.state = _DISPATCHED
+        operation.attempt = attempt
+        operation.token = token
+        if operation.next_try_ns:
+            terms -= counters_term(operation)
+            operation.next_try_ns = 0
+            terms += counters_term(operation)
+        operation.history.append(_new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
+        terms += row_term(arrow, operation_index, attempt, "")
+        changed.append(operation)
+    state.terms = sum_of(terms)
+    counts[_DISPATCHED] += len(changed)
+    trim_history(state, changed)
+    return changed
+
+
+def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Operation]:
+    resource, token, rows = outcome
+    if not _VERDICTS.issuperset([row[2] for row in rows]):
+        raise UnknownEntry(
+            f"outcome at index {entry.index} with a verdict that this version does not know",
+            next_step="install the version that wrote it",
+        )
+    pending, dead = state.pending.get(resource), state.dead.get(resource)
+    if not pending and not dead:
+        return []
+    assert pending is not None
+    assert dead is not None
+    counts, captures = state.counts[resource], state.captures
+    current = is_current(state, entry, resource, token)
+    index, time_ns = entry.index, entry.time_ns
+    arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
+    terms = 0  # Beside those of the failures, which are added where they are judged.
+    changed = []
+    for row in rows:
+        operation = pending.get(row[0]) or dead.get(row[0])
+        if operation is None:  # Unknown here, or final: the first success has won.
+            continue
+        if captures.active:
+            captures.keep(operation)
+        if row[2]:
+            if current and _fail(state, entry, token, operation, row):
+                changed.append(operation)
+            continue
+        # Success is a fact: it counts whatever its attempt, and from whichever leader.
+        attempt = row[1]
+        counts[operation.state] -= 1
+        if operation.state is _DEAD:
+            del dead[row[0]]
+        else:
+            del pending[row[0]]
+        operation.state = _SUCCEEDED
+        operation.result = row[3]
+        operation.error = ""
+        if operation.next_try_ns:
+            terms -= counters_term(operation)
+            operation.next_try_ns = 0
+            terms += counters_term(operation)
+        operation.finished_ns = time_ns
+        note = "" if attempt == operation.attempt else f"outcome of attempt {attempt}"
+        if attempt > operation.attempt:
+            operation.attempt = attempt
+        if operation.token is None or token > operation.token:
+            operation.token = token
+        counts[_SUCCEEDED] += 1
+        operation.history.append(_new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
+        terms += row_term(arrow, row[0], attempt, note, row[3])
+        state.ended.append(operation)
+        changed.append(operation)
+    state.terms = sum_of(state.terms + terms)
+    trim_history(state, changed)
+    return changed
+
+
+def _fail(state: OutboxState, entry: Entry, token: FencingToken, operation: Operation, row: OutcomeRow) -> bool:
+    """Failure is an opinion: it counts only if it names the attempt that is under way."""
+    trigger = _TRIGGERS[row.verdict]
+    if trigger is Trigger.RELEASE and row.next_try_ns:
+        trigger = Trigger.POSTPONE
+    after = TRANSITIONS[trigger].get(operation.state)
+    if after is None or operation.attempt != row.attempt or operation.token != token:
+        return False
+    begin_change(state, operation)
+    operation.error = row.error
+    operation.failures += trigger in _FAILURES
+    operation.unsure |= row.verdict in _UNSURE
+    note = row.error
+    if operation.cancel_ns and after in _OPEN:
+        after = _after_cancel_request(state, entry, operation, after)
+        if after not in _OPEN:
+            operation.error = note = f"cancelled: {row.error}".rstrip(": ")
+    if after is OperationState.RETRY_WAIT:
+        operation.next_try_ns = row.next_try_ns
+    finish_change(state, entry, operation, after, row.attempt, token, note)
+    return True
+
+
+def _after_cancel_request(
+    state: OutboxState, entry: Entry, operation: Operation, after: OperationState
+) -> OperationState:
+    """Nobody wants another attempt. Of what was certainly not applied this is the end; a fenced resource is
+    asked once more about anything else, and recognises it."""
+    if is_certainly_unapplied(state, entry, operation):
+        return TRANSITIONS[Trigger.DROP][operation.state]
+    return after if is_fenced(state, operation.resource) else OperationState.IN_DOUBT
+
+
+def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -> list[Operation]:
+    trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)
+    if trigger is None:
+        raise UnknownEntry(
+            f"activation at index {entry.index} with guarantee {activation.guarantee!r}, "
+            f"which this version does not know",
+            next_step="install the version that wrote it",
+        )
+    resource, token = activation.resource, activation.token
+    active = state.tokens.get(resource)
+    if not is_current(state, entry, resource, token):
+        return []
+    if active is not None and active.token == token and active.holder != activation.holder:
+        return []  # Two holders of one token: the resource raises the alarm, the first one stays.
+    if active is not None:
+        state.terms -= record_term(active)
+    state.tokens[resource] = activation
+    state.terms += record_term(activation)
+    arrows = TRANSITIONS[trigger]
+    changed = []
+    for operation in state.pending.get(resource, {}).values():
+        after = arrows.get(operation.state)
+        if after is None or operation.token is None or operation.token >= token:
+            continue
+        begin_change(state, operation)
+        operation.lost += 1
+        operation.unsure |= activation.guarantee != FENCED
+        if operation.cancel_ns and operation.unsure:  # Not at a fenced resource.
+            after = OperationState.IN_DOUBT  # Nobody wants another attempt, and this one may have been applied.
+        note = f"{activation.holder} took over from token {operation.token}"
+        finish_change(state, entry, operation, after, operation.attempt, token, note)
+        changed.append(operation)
+    in_doubt = sum(1 for operation in changed if operation.state is OperationState.IN_DOUBT)
+    remember(
+        state,
+        state.activations,
+        ActivationRecord(entry.index, entry.time_ns, activation, len(changed) - in_doubt, in_doubt),
+    )
+    return changed
+
+
+def apply_election(state: OutboxState, entry: Entry, election: Election) -> None:
+    if state.elections and state.elections[-1].election.token == election.token:
+        # The same change of leader, now with the stages that came after.
+        state.terms -= record_term(state.elections.pop())
+    remember(state, state.elections, ElectionRecord(entry.index, entry.time_ns, election))
