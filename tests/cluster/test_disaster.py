@@ -105,7 +105,7 @@ async def test_a_node_goes_on_alone_and_others_join_it_again(make_cluster: Calla
 
     async def told() -> bool:
         lines = [cluster.log_lines(node) for node in (kept, "n4")]
-        return all(any("is of incarnation" in str(line.get("reason")) for line in each) for each in lines)
+        return all(any("has incarnation" in str(line.get("reason")) for line in each) for each in lines)
 
     await until(told, within_s=20, what="the reason in the logs of the nodes of the old incarnation")
     added = await fencepost(

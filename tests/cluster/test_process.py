@@ -11,6 +11,7 @@ import pytest
 from fencepost.jepsen.cluster.local import node_command, until
 from fencepost.transport.address import parse_address
 
+from ..own_network import in_own_network
 from ..transport.test_listener import HELLO, bodies
 from .support import FAST, LEDGER, credit, fencepost
 
@@ -113,7 +114,9 @@ async def test_a_copy_of_a_running_follower_ends_and_the_original_keeps_counting
 
 
 @pytest.mark.endure
-async def test_a_node_on_wildcard_addresses_hands_none_out_and_can_be_joined(make_cluster):
+async def test_a_node_on_wildcard_addresses_hands_none_out_and_can_be_joined(make_cluster, request):
+    if not in_own_network(request):
+        return
     cluster = make_cluster(nodes=["n1"])
     edit(cluster, "n1", "127.0.0.1", "0.0.0.0")
     cluster.start()
