@@ -91,19 +91,19 @@ class StorageCorrupt(StorageError):
 
 
 class IdentityMissing(StorageCorrupt):
-    """A data directory was in use and does not say any more whose it was: nothing is begun anew over it."""
+    """A used data directory has lost its identity file. It is never reinitialised automatically."""
 
     code = "IDENTITY_MISSING"
 
 
 class SnapshotDamaged(StorageCorrupt):
-    """A saved snapshot is not as it was saved. Nothing was changed."""
+    """A saved snapshot is corrupt. Nothing was changed."""
 
     code = "SNAPSHOT_DAMAGED"
 
 
 class SnapshotForeign(StorageError):
-    """A file that is no saved snapshot, or not one of what it is to be used for. Nothing was changed."""
+    """The file is not a snapshot, or belongs to another cluster. Nothing was changed."""
 
     code = "SNAPSHOT_FOREIGN"
     outcome = Outcome.REFUSED
@@ -111,7 +111,7 @@ class SnapshotForeign(StorageError):
 
 
 class SnapshotExists(StorageError):
-    """A file of that name is there, and is not replaced unasked."""
+    """The file already exists and was not overwritten."""
 
     code = "SNAPSHOT_EXISTS"
     outcome = Outcome.REFUSED
@@ -119,11 +119,11 @@ class SnapshotExists(StorageError):
 
 
 class StateMiscounted(StorageCorrupt):
-    """A snapshot is as it was written, and holds another state than the one that it was taken of."""
+    """A snapshot is intact, but does not match the digest of the state it was taken from."""
 
 
 class StateDiverged(FencepostError):
-    """This node's state is another than that of a majority, after the same entries. It stops (S59)."""
+    """This node's state differs from a majority's after the same entries. The node stops."""
 
     code = "STATE_DIVERGED"
     outcome = Outcome.UNKNOWN
@@ -153,7 +153,7 @@ class DirectoryLocked(StorageError):
 
 
 class DirectoryMismatch(StorageError):
-    """The directory is not the one that was meant. Base of those that say how; by itself: it is none of ours."""
+    """This is not the expected data directory. Subclasses say whose it is."""
 
     code = "DIRECTORY_MISMATCH"
     outcome = Outcome.REFUSED
@@ -173,7 +173,7 @@ class DirectoryOfOtherCluster(DirectoryMismatch):
 
 
 class DirectoryOccupied(DirectoryMismatch):
-    """Something is to be begun in a directory that holds something already. Nothing was touched."""
+    """The directory is not empty. Nothing was touched."""
 
     code = "DIRECTORY_OCCUPIED"
 
@@ -195,7 +195,7 @@ class TransportError(FencepostError):
 
 
 class FrameInvalid(TransportError):
-    """Bytes that are no frame of ours: wrong magic, version, length, checksum or body."""
+    """An invalid frame: wrong magic, version, length, checksum or body."""
 
     code = "FRAME_INVALID"
 
@@ -226,7 +226,7 @@ class IncarnationMismatch(HandshakeRefused):
 
 
 class InstanceChanged(HandshakeRefused):
-    """A node came with another data directory than it was met with: the disk was wiped or replaced (S21)."""
+    """A known node has a new data directory: its disk was wiped or replaced."""
 
     code = "INSTANCE_CHANGED"
 
@@ -238,14 +238,14 @@ class DirectoryCopied(HandshakeRefused):
 
 
 class AcknowledgedLost(HandshakeRefused):
-    """A node's log ends before what it had acknowledged: an older copy of its directory, or a disk that lied (S21)."""
+    """A node's log ends before what it had acknowledged: an older copy of its directory, or a disk that lied."""
 
     code = "ACKNOWLEDGED_LOST"
     exit_code = 8
 
 
 class ClientError(FencepostError):
-    """Base of what a submitter hears."""
+    """Base of the errors returned to clients."""
 
 
 class NoEndpoint(ClientError):
@@ -273,7 +273,7 @@ class NotLeader(ClientError):
 
 
 class Busy(ClientError):
-    """The leader has more under way than it may. Certainly not committed; try again later."""
+    """The leader is overloaded. Certainly not committed; try again later."""
 
     code = "BUSY"
     outcome = Outcome.RETRY
@@ -289,7 +289,7 @@ class TooLarge(ClientError):
 
 
 class ChangeRefused(ClientError):
-    """That change of members leads nowhere from here. Nothing was changed."""
+    """The membership change is not possible. Nothing was changed."""
 
     code = "CHANGE_REFUSED"
     outcome = Outcome.REFUSED
@@ -305,7 +305,7 @@ class ModeRefused(ClientError):
 
 
 class ModeUnsupported(ClientError):
-    """Nobody can see writes without a token at a resource of that kind, so it has no fence mode."""
+    """This kind of resource cannot observe writes without a token, so it has no fence mode."""
 
     code = "MODE_UNSUPPORTED"
     outcome = Outcome.REFUSED
@@ -313,7 +313,7 @@ class ModeUnsupported(ClientError):
 
 
 class NotCaughtUp(ClientError):
-    """A node that lacks too much of the log, or was not heard of lately, is not made a voter yet (S28)."""
+    """The node is too far behind, or has not responded recently, to become a voter."""
 
     code = "NOT_CAUGHT_UP"
     outcome = Outcome.RETRY
@@ -321,7 +321,7 @@ class NotCaughtUp(ClientError):
 
 
 class TransferRefused(ClientError):
-    """Leadership was not handed over, and this leader serves on."""
+    """The leadership transfer failed, and the leader is unchanged."""
 
     code = "TRANSFER_REFUSED"
     outcome = Outcome.RETRY
@@ -361,7 +361,7 @@ class WrongState(ClientError):
 
 
 class OperationIdExpired(ClientError):
-    """The operation id is older than what is remembered: whether it was executed before, nobody can tell. Not now."""
+    """The operation id is older than the retention. It was not executed now, but may have been before."""
 
     code = "OPERATION_ID_EXPIRED"
     outcome = Outcome.REFUSED
@@ -369,7 +369,7 @@ class OperationIdExpired(ClientError):
 
 
 class ResultLost(ClientError):
-    """It was executed, and only its result cannot be given."""
+    """The operation was executed, but its result is unavailable."""
 
     code = "RESULT_LOST"
     outcome = Outcome.UNKNOWN
@@ -409,7 +409,7 @@ class CheckFailed(FencepostError):
 
 
 class HistoryInvalid(FencepostError):
-    """A recorded history that cannot be read or cannot have been. It was not judged."""
+    """A recorded history is unreadable or malformed, and was not checked."""
 
     code = "HISTORY_INVALID"
     outcome = Outcome.REFUSED
@@ -456,7 +456,7 @@ class ResourceUnavailable(FencepostError):
 
 
 class UnknownEntry(FencepostError):
-    """A committed entry that this version cannot apply. The node stops before it (S55, S59)."""
+    """A committed entry that this version cannot apply. The node stops before it."""
 
     code = "UNKNOWN_ENTRY"
     outcome = Outcome.UNKNOWN
@@ -464,7 +464,7 @@ class UnknownEntry(FencepostError):
 
 
 class CommittedConflict(FencepostError):
-    """A leader has another entry where this node knows one to be committed. The node stops (S21)."""
+    """A leader has another entry where this node knows one to be committed. The node stops."""
 
     code = "COMMITTED_CONFLICT"
     outcome = Outcome.UNKNOWN

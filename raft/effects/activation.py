@@ -28,7 +28,7 @@ class ActivationState(StrEnum):
 
 
 STAGES = ("detect", "elect", "catch-up", "fence", "reconcile", "first-effect")
-"""What a change of leader costs, in order (requirement 84). Seconds of each are recorded."""
+"""What a change of leader costs, in order. Seconds of each are recorded."""
 
 
 class StageClock:

@@ -15,8 +15,7 @@ from ..outbox.operation import Operation
 from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found
 
 OUTCOME_BYTES_MAX = 1 << 20
-"""Results and errors in one outcome entry; one larger row goes alone. A batch may bring back more than
-fits into a frame, and an entry that no follower can be sent ends every leader that makes it."""
+"""Result and error bytes per outcome entry, so that it fits in a frame. A larger row is sent alone."""
 
 
 RESULT_BYTES_MAX = 1 << 20
@@ -64,7 +63,7 @@ def attempt_of(operation: Operation, number: int, age_ns: int = 0) -> Attempt:
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:
-    """The rows in order, in runs of bounded bytes: at least one run, none of them empty but of no rows."""
+    """Split rows into runs of bounded size. Always yields at least one run."""
     part: list[OutcomeRow] = []
     size = 0
     for row in rows:
@@ -77,9 +76,9 @@ def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:
 
 
 def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]:
-    """What a resource gave for ``count`` attempts, if that can go into an entry: a resource may be anybody's code.
+    """Validate the result of ``execute``, which may be third-party code.
 
-    Raises :class:`TypeError`. A result that is too large is left out: the effect is done, and stays done.
+    Raises :class:`TypeError`. An oversized result is dropped, but the effect still counts as done.
     """
     if not isinstance(outcomes, list | tuple) or len(outcomes) != count:
         raise TypeError(f"resource {resource!r} gave {outcomes!r:.200} for {count} attempts")
@@ -105,7 +104,7 @@ def _fits(outcome: Any) -> bool:
 
 
 def checked_answer(resource: str, answer: object) -> Answered:
-    """What a resource said of an operation, if that can go into an entry. Raises :class:`TypeError`."""
+    """Validate the result of ``query``. Raises :class:`TypeError`."""
     fields: tuple[Any, ...] = tuple(answer) if isinstance(answer, Answered) else (None, None)
     found, result = fields
     if not isinstance(answer, Answered) or not isinstance(found, Found) or type(result) is not bytes:

@@ -21,7 +21,7 @@ _P = ParamSpec("_P")
 
 
 class NodeLoop(Proposer, Protocol):
-    """The part of the node's loop that a tenure needs."""
+    """What effects need of ``raft.node.loop.RaftLoop``."""
 
     def step_down(self, reason: str) -> None: ...
 
@@ -40,7 +40,7 @@ class NodeLoop(Proposer, Protocol):
         """How much more time than cluster time shows may have passed since earlier terms."""
 
     def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
-        """``callback`` for a timer or a completion: what it raises there ends the node."""
+        """Wrap a callback so that an exception stops the node."""
 
 
 @dataclass(slots=True)

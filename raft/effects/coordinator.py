@@ -1,8 +1,4 @@
-"""All resources of one node: activated when it leads, revoked when it does not.
-
-An observer of the node's loop. Follows every role change and every applied entry; owns one
-:class:`Tenure` while this node leads, and nothing outlives the term it was made for.
-"""
+"""Activates a node's resources while it leads: holds one :class:`Tenure` per term of leadership."""
 
 from __future__ import annotations
 
@@ -37,7 +33,7 @@ _LOG = get_logger("fencepost.effects")
 
 
 class EffectsCoordinator:
-    """Implements ``raft.node.loop.LoopObserver``."""
+    """A ``raft.node.observers.LoopObserver``."""
 
     def __init__(
         self,
@@ -57,8 +53,7 @@ class EffectsCoordinator:
         dispatch_policies: Mapping[str, DispatchPolicy] | None = None,
         retention: Retention = Retention(),  # noqa: B008 - immutable
     ) -> None:
-        """``holder`` names this process uniquely, also across restarts of the same node. A resource
-        without an activation policy has the default one: required."""
+        """``holder`` identifies this process, also across restarts. Missing policies take their defaults."""
         self.holder = holder
         self._incarnation = incarnation
         self._node_loop = node_loop
@@ -74,7 +69,7 @@ class EffectsCoordinator:
         self._wake_timer: asyncio.TimerHandle | None = None
         self._wake_at_ns = 0
         self._drains = 0
-        """How many want nothing new to be started."""
+        """The number of drains in progress."""
         self._when_idle: list[Callable[[], None]] = []
         self._handing_over = False
         self._late = LateSuccesses()
@@ -123,11 +118,11 @@ class EffectsCoordinator:
         if self._tenure is not None:
             self._revoke()
         if change.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
-            # Whoever is handed leadership campaigns at once, and has missed nobody for longer than a heartbeat.
+            # The target of a transfer skips the pre-vote.
             if not self._stages.has("detect"):
                 self._stages.start(self._node_loop.last_leader_contact_ns() or self._started_at)
                 self._stages.reached("detect", now)
-        elif change.leader:  # A follower again, of somebody.
+        elif change.leader:  # Following a leader again.
             self._stages = StageClock()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
@@ -151,7 +146,7 @@ class EffectsCoordinator:
         pass
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
-        """The successor's claim may come at any moment: start nothing that it would cut through."""
+        """Start no effect that the successor's claim would interrupt."""
         self._handing_over = True
         if self._tenure is not None:
             self._tenure.drain()
@@ -192,7 +187,7 @@ class EffectsCoordinator:
         self._node_loop.wake()
 
     def end_drain(self) -> None:
-        """Go on, unless somebody else still wants nothing to be started."""
+        """Resume dispatch, unless another drain is in progress."""
         self._drains -= 1
         self._resume()
         self._node_loop.wake()
@@ -240,7 +235,7 @@ class EffectsCoordinator:
         return body
 
     def waiting_reason(self, operation: Operation) -> str:
-        """Why a command that has not ended is not executing, for a person; empty if it is."""
+        """Why an unfinished command is not executing; empty if there is no known reason."""
         resource = self._resources.get(operation.resource)
         if resource is None:
             return f"this node has no resource {operation.resource!r}"
@@ -256,7 +251,7 @@ class EffectsCoordinator:
         return ""
 
     def fences(self, parameters: dict[str, Any], reply: Callable[[Any, FencepostError | None], None]) -> None:
-        """What every resource itself remembers as its highest token: ``resource.fences``."""
+        """``resource.fences``: the highest token that each resource has stored."""
         status = self.status()
         body: dict[str, dict[str, Any]] = {}
         if not self._resources:

@@ -1,7 +1,6 @@
-"""What happens because time passes, and by nothing else: deadlines, and what is no longer remembered.
+"""Proposes entries when a deadline passes or a retention period ends.
 
-Cluster time is that of the newest entry. While nothing is appended it stands still, and what waits for it would
-wait for ever; so the leader appends an entry when something is due, and none as long as nothing is.
+The replicated state only sees time through entries, so an idle leader has to append one when something is due.
 """
 
 from __future__ import annotations
@@ -20,12 +19,11 @@ _FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)
 EXPIRED_AT_ONCE = 256
 """Operations in one entry."""
 FORGETTING_PAUSE_NS = 60 * 1_000_000_000
-"""A cluster in which nothing else happens forgets in rounds that are at least so far apart, or by a sixteenth of
-the time that it remembers."""
+"""An idle cluster batches expiry by this delay, or by a sixteenth of the retention if that is shorter."""
 
 
 class Deadlines:
-    """Of one tenure."""
+    """The deadlines watched during one tenure."""
 
     def __init__(self, machine: OutboxMachine, token: FencingToken, proposer: Proposer) -> None:
         self._machine = machine
@@ -34,9 +32,9 @@ class Deadlines:
         self._deadlines: list[tuple[int, int]] = []
         """Heap of (deadline, index)."""
         self._overdue: dict[int, Operation] = {}
-        """By index: their deadline has passed while an attempt was under way, or it is being put on record."""
+        """Commands past their deadline whose attempt is running or whose expiry is not yet applied."""
         self._proposed = False
-        """One of its entries is under way; the next one waits for that."""
+        """An entry is pending, and the next one waits for it."""
 
     def watch(self, operations: Iterable[Operation]) -> None:
         for operation in operations:
@@ -44,12 +42,12 @@ class Deadlines:
                 heapq.heappush(self._deadlines, (operation.deadline_ns, operation.index))
 
     def settle(self, wanted: Retention) -> None:
-        """Have the cluster remember as long as this node's file says, if it does not yet."""
+        """Propose this node's configured retention, if the cluster's differs."""
         if self._machine.retention != wanted:
             self._propose(wanted)
 
     def pump(self, cluster_time_ns: int) -> int:
-        """Put on record what is due. Cluster time at which something else will be; 0 for never."""
+        """Propose what is due. Returns the cluster time at which more is due, or 0."""
         while self._deadlines and self._deadlines[0][0] <= cluster_time_ns:
             _, index = heapq.heappop(self._deadlines)
             operation = self._machine.by_index.get(index)

@@ -24,10 +24,9 @@ _LOG = get_logger("fencepost.effects")
 
 
 class Dispatcher:
-    """Takes commands in order, proposes their dispatch, executes them, proposes their outcomes.
+    """Takes commands in order, proposes their dispatch, executes them and proposes their outcomes.
 
-    Starts suspended. ``on_trouble`` is told when the resource refuses the token or cannot be
-    reached; nothing more is started then until somebody has activated the resource anew.
+    Starts suspended. ``on_trouble`` is called when the resource refuses the token or is unreachable.
     """
 
     def __init__(
@@ -50,11 +49,12 @@ class Dispatcher:
         self._on_success = on_success
         self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
         self._held: set[int] = set()
-        """By index: what was asked to be cancelled. An effect that ran beside its dispatch could overtake that."""
+        """Indexes of commands being cancelled. Their effects wait for their dispatch, so as not to outrun the cancel.
+        """
         self._refused: set[int] = set()
-        """By index: commands of earlier leaders that the resource has refused by itself, behind this one's claim."""
+        """Indexes of inherited commands that the resource has definitely refused since this leader's claim."""
         self._executing = 0
-        """Of ``executions``, those of this tenure."""
+        """Running ``execute`` calls of this tenure."""
         self._running = 0
         self._suspended = True
         self._batch_max = dispatch_policy.slow_start
@@ -69,7 +69,7 @@ class Dispatcher:
         return sum(len(batch.operations) for batch in self._batches)
 
     def suspend(self) -> None:
-        """Start nothing more. What is under way is judged by the resource's fence."""
+        """Start nothing more. Running effects are left to the resource's fence."""
         self._suspended = True
 
     def revoke(self) -> None:
@@ -102,14 +102,14 @@ class Dispatcher:
             return 0
         queue = self.queue
         if queue.is_empty:
-            return 0  # Most turns of a leader end here, and this is asked in every one of them.
+            return 0  # The common case, checked on every turn.
         queue.wake(self._cluster_time_ns())
         others = self._managed.executing - self._executing
         while queue.has_ready and self._running + others < self._concurrency():
             if not self._authority.valid():
                 break
             operations = queue.take(min(self._batch_max, self._resource.batch_limit), self._suspects.isolated)
-            if operations:  # Else everything that was ready has ended by another way.
+            if operations:  # Empty if everything that was ready has finished meanwhile.
                 self._start(operations)
         return queue.next_wake_ns()
 
@@ -126,8 +126,7 @@ class Dispatcher:
             for each in operations
         ]
         batch = Batch(operations, attempts)
-        # The fence and the dedupe stand in the same step as the effect, so it may run beside
-        # its dispatch entry. Elsewhere it waits for the commit of that entry.
+        # A fenced resource checks token and id atomically with the effect, so it need not wait for the commit.
         batch.beside = self._resource.guarantee is Guarantee.FENCED and self._may_run_beside(operations)
         self._running += 1
         self._batches.add(batch)
@@ -143,8 +142,7 @@ class Dispatcher:
 
     def _execute(self, batch: Batch) -> None:
         if not self._authority.valid():
-            # No quorum heard for too long. Either this node steps down now, or it hears one again:
-            # then the batch must not be lost.
+            # The lease has lapsed. It may come back, so the batch must return to the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
         given_up = [self._why_not(operation) for operation in batch.operations]
@@ -154,8 +152,7 @@ class Dispatcher:
         authority, resource = self._authority, self._resource
 
         async def execute() -> list[AttemptOutcome]:
-            # The effects' loop may have been held up by another handler since (S40). Only the flag is
-            # looked at: the lease is the node's loop's, and this may be another thread.
+            # Another handler may have delayed us. Check only the flag: the lease belongs to the node's thread.
             if authority.revoked:
                 return [AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)] * len(batch.attempts)
             try:
@@ -191,7 +188,7 @@ class Dispatcher:
     def _why_not(self, operation: Operation) -> str:
         """Why an operation that may have been applied is not repeated; empty if it may be."""
         if operation.lost >= self._policy.of(operation.effect).lost_max:
-            # A command whose executors went away again and again may be what kills them (S51).
+            # A command whose leaders keep dying may be what kills them.
             return "every executor went away before its outcome was known; it may have been applied"
         if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._latest_time_ns(operation)):
             return "an attempt may have been applied, and its key may be forgotten there by now"
@@ -205,7 +202,7 @@ class Dispatcher:
     def _executed(self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
         """On the node's loop: the resource has answered, or has not."""
         if isinstance(error, StaleLeader | DuplicateGeneration):
-            # A fact about this leader. The operations are not failed; a successor has them now.
+            # This leader is deposed. The commands have not failed: its successor has them.
             self._end(batch)
             self._on_trouble(error)
             return
@@ -237,14 +234,13 @@ class Dispatcher:
         return AttemptOutcome(status, b"", text, False)
 
     def _give_back(self, batch: Batch, why: str) -> None:
-        """Not attempted, and on record as that."""
+        """Record the batch as not attempted."""
         outcome = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
         self._executed(batch, [outcome] * len(batch.attempts), None)
 
     def _propose_outcomes(self, batch: Batch) -> None:
         if self._authority.revoked:
-            # Only facts go on record once authority is gone; no longer being leader, not even they can be
-            # proposed here now. The successor asks the resource, if that can be asked.
+            # A deposed leader cannot propose. Keep the successes in case this node leads again.
             self._end(batch)
             self.late(batch)
             return
@@ -279,9 +275,11 @@ class Dispatcher:
             self._release_lanes(batch)
 
     def _may_be_missing(self, operation: Operation, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
-        """Whether an attempt of an earlier leader may have been applied that is not on record, and about which this
-        outcome says nothing: at a fenced resource effects run beside their dispatch, which may be lost. What the
-        resource has refused once, behind the claim of this leader, it had not applied."""
+        """Whether an earlier leader's unrecorded attempt may have been applied, despite this outcome.
+
+        Fenced effects do not wait for their dispatch entry, which may be lost. One definite refusal after this leader's
+        claim rules that out.
+        """
         if operation.term == self._authority.token.term or self._resource.guarantee is not Guarantee.FENCED:
             return False
         if outcome.status == AttemptStatus.RETRY and refusal_tells:
@@ -301,13 +299,13 @@ class Dispatcher:
             self._context.on_late(self._resource.name, self._authority.token, rows)
 
     def changed(self, operation: Operation) -> None:
-        """A command of this resource has ended, or can be started again, by another way than through here."""
+        """A command finished or became startable through an entry that this dispatcher did not propose."""
         if operation.state in TERMINAL:
             self._forget((operation,))
         self.queue.changed(operation)
 
     def hold(self, operation: Operation) -> None:
-        """It is about to be cancelled: from now on its effect does not begin before its dispatch is committed."""
+        """Prepare a cancellation: the command's effects now wait for their dispatch to be committed."""
         self._held.add(operation.index)
 
     def withdraw(self, operation: Operation, then: Callable[[], None]) -> None:

@@ -1,5 +1,4 @@
-"""What a resource that can be asked says about commands in doubt
-(docs/guarantees.md)."""
+"""Resolves commands in doubt by querying their resource."""
 
 from __future__ import annotations
 
@@ -25,8 +24,7 @@ _IN_DOUBT = OperationState.IN_DOUBT
 
 @dataclass
 class InDoubtResolver:
-    """Of one resource, for one tenure. Asks about one command at a time, and only behind its own claim: before it,
-    "not applied" could be overtaken by a predecessor's attempt."""
+    """Queries one command at a time, and only after the claim: until then an old attempt could still arrive."""
 
     _context: EffectsContext
     _managed: ManagedResource
@@ -40,7 +38,7 @@ class InDoubtResolver:
         self._resource: QueryableResource | None = resource if isinstance(resource, QueryableResource) else None
         self._to_ask: dict[int, Operation] = {}
         self._asked: Operation | None = None
-        """Whose answer is awaited."""
+        """The command being queried."""
 
     @property
     def can_ask(self) -> bool:
@@ -56,8 +54,7 @@ class InDoubtResolver:
     def ask(
         self, operation: Operation, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
     ) -> None:
-        """Whether an operation was applied; None where that was not told (``within_s`` seconds), UNKNOWN where
-        what was told is not final. ``can_ask`` must hold."""
+        """Query one command; requires ``can_ask``. None if there is no answer in time, UNKNOWN if it is not final."""
         resource, attempt = self._resource, attempt_of(operation, operation.attempt)
         assert resource is not None
 
@@ -73,7 +70,7 @@ class InDoubtResolver:
                 self._on_trouble(error)
 
         async def query() -> Answered:
-            # One that hangs would keep all others from being asked about.
+            # A hung query would block all others.
             async with bounded(within_s, f"resource {resource.name!r} to a question"):
                 return checked_answer(resource.name, await resource.query(attempt))
 
@@ -100,6 +97,6 @@ class InDoubtResolver:
         if answer.found is not Found.NOT_APPLIED:
             return Finding.DONE if answer.found is Found.APPLIED else None
         if operation.lost >= self._managed.retry_policy.of(operation.effect).lost_max:
-            return Finding.NOT_DONE  # It may be what kills its executors (S51): once is known, not again.
-        # An attempt of this very leader bears the token that is let in, and may still be on its way.
+            return Finding.NOT_DONE  # It may be what kills its leaders, so do not retry it.
+        # This leader's own attempt may still be in flight, and its fence would let it through.
         return None if operation.token == self._authority.token else Finding.ABSENT

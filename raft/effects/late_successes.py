@@ -1,8 +1,6 @@
-"""Successes that came too late for the tenure they belong to.
+"""Effects that succeeded after their leader was deposed.
 
-Success is a fact, whoever leads by then: an effect that was under way when its leader lost office may
-have been done all the same. This process knows it and may be the only one that does, since a naked
-resource cannot be asked. So it is kept, and put on record when this node leads again.
+Only this process may know, since a naked resource cannot be queried. It records them when it leads again.
 """
 
 from __future__ import annotations
@@ -31,14 +29,14 @@ class LateSuccesses:
         return sum(len(late.rows) for late in self._kept)
 
     def keep(self, resource: str, token: FencingToken, rows: list[OutcomeRow]) -> None:
-        """``rows`` are successes and nothing else: failure is an opinion, and dies with the office."""
+        """``rows`` must be successes: a deposed leader's failures do not count."""
         if len(self) + len(rows) > LATE_ROWS_MAX:
             _LOG.warning("late successes not kept", resource=resource, token=str(token), commands=len(rows))
             return
         self._kept += [Outcome(resource, token, part) for part in in_parts(rows)]
 
     def propose(self, proposer: Proposer) -> None:
-        """Put all of them on record. What is recorded already, or again, changes nothing."""
+        """Propose all of them. Recording a success twice is harmless."""
         kept, self._kept = self._kept, []
         for late in kept:
             _LOG.info("late successes recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))

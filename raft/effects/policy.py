@@ -1,4 +1,4 @@
-"""What becomes of an attempt that did not succeed: the leader's judgement, written into the log."""
+"""Retry, dispatch and activation policies, and the verdict that the leader records for each attempt."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class DispatchPolicy:
     """Calls at once, at most; 0 for as many as the resource takes."""
     slow_start: int = 16
     """The largest batch after an activation; doubled by every batch that succeeds, up to the resource's
-    limit. A resource that is claimed and yet fails costs few attempts and few rows in the log (S53)."""
+    limit. A resource that is claimed and yet fails costs few attempts and few rows in the log."""
     horizon_ns: int = 0
     """So long after its first attempt an operation that may have been applied is not repeated any more, because the
     other side may have forgotten its key: it goes in doubt. Nanoseconds of cluster time; 0 for no end."""
@@ -112,8 +112,7 @@ def age_ns(operation: Operation, cluster_time_ns: int) -> int:
 
 
 STEP_DOWNS_MAX = 2
-"""Times in a row that one process hands leadership on because of one resource. After that it is away
-for everybody, and a leader that serves the other resources is worth more than ever new elections."""
+"""Consecutive step-downs for one unreachable resource. After that, serving the others beats more elections."""
 
 
 def judge(
@@ -156,8 +155,7 @@ def judge(
         # Neither refused nor recognised by the other side: repeating it may do it twice.
         verdict = Verdict.IN_DOUBT
     elif limit := policy.exhausted(operation, cluster_time_ns, horizon_ns):
-        # No answer is no failure, however often: the last attempt, too, may have been applied, and who
-        # is told that the command failed does it again under another id.
+        # An unanswered attempt may have been applied. Reporting failure would invite a repeat under a new id.
         verdict = Verdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else Verdict.DEAD
         error = f"{error} (attempt {attempt}, {limit})"
     elif status == AttemptStatus.UNKNOWN or unheard:
@@ -171,6 +169,6 @@ def judge(
         next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(operation.failures, randomness))
     elif status == AttemptStatus.NOT_ATTEMPTED and error and not suspended:
         # The resource was not ready for it: no failure of the command, but no reason to ask again at
-        # once either (S53). Without an error it only stood behind the head of its lane.
+        # once either. Without an error it only stood behind the head of its lane.
         next_try_ns = cluster_time_ns + policy.pause_ns(attempt - 1, randomness)
     return OutcomeRow(operation.index, attempt, verdict, b"", error, next_try_ns)

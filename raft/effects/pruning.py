@@ -1,7 +1,6 @@
-"""Has a resource give up what it keeps of operations that the cluster has forgotten (docs/guarantees.md).
+"""Prunes a resource's deduplication rows.
 
-A resource recognises a repeat by the row that it keeps of the first one. A command that is remembered may be attempted
-again, so its row has to stay; of one that has ended and is forgotten nobody asks any more.
+A command that the cluster remembers may be attempted again, so its row stays until the cluster has forgotten it.
 """
 
 from __future__ import annotations
@@ -19,16 +18,14 @@ from .context import EffectsContext, ManagedResource
 _LOG = get_logger("fencepost.effects")
 
 ROUND = 256
-"""Operations that the cluster forgets before its resources are told: a transaction for each of them would cost as much
-as the effects do. A new leader begins with a round, whatever there is."""
+"""Forgotten commands between rounds, to amortise the transaction. A new leader always begins with a round."""
 ROWS_AT_ONCE = 256
-"""In one transaction: nobody else passes the fence meanwhile."""
+"""Rows per transaction. Effects wait while it runs."""
 
 
 @dataclass
 class Pruner:
-    """Of one resource, for one tenure. Nothing of it is on record: what it does may be done again by anybody who leads,
-    or left undone."""
+    """Prunes one resource during one tenure. Nothing is replicated: pruning can safely be repeated or skipped."""
 
     _context: EffectsContext
     _managed: ManagedResource

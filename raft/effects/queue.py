@@ -27,8 +27,7 @@ class DispatchQueue:
     An operation without a lane stands alone. A lane is one queue: it is taken into a batch as a
     run of consecutive operations, and is *busy* from then until :meth:`release_lane`. A lane whose
     head cannot start here (it is in doubt, its effect is not known to this node, or its deadline has
-    passed and that is not on record yet) stands still: what comes after may not overtake it (scenario
-    S52). So does, where ``dead_blocks``, a lane of which there is a dead letter.
+    passed and that is not on record yet) stands still: what comes after may not overtake it. So does, where ``dead_blocks``, a lane of which there is a dead letter.
     """
 
     def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False) -> None:

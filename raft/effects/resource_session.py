@@ -165,7 +165,7 @@ class ResourceSession:
         # Out of reach, or misconfigured: its own lanes wait in FENCING, the others go on.
         self.enter(ActivationState.FENCING)
         if self.claiming or self.retry is not None:
-            return  # Batches that ran side by side fail together; one claim answers for all of them.
+            return  # Concurrent batches fail together, and one claim covers them all.
         self.claim_failures += 1
         delay = min(CLAIM_RETRY_MIN_S * 2 ** min(self.claim_failures - 1, 10), CLAIM_RETRY_MAX_S)
         code = error.code if isinstance(error, FencepostError) else type(error).__name__
@@ -173,7 +173,7 @@ class ResourceSession:
         self.retry = self._context.loop.call_later(delay, self._context.node_loop.guarded(self.claim))
 
     def _overdue(self) -> None:
-        """A required resource has stayed away past its bound: another node may reach it ."""
+        """A required resource has been unreachable for too long. Step down, since another node may reach it."""
         if self._authority.revoked:
             return
         self.overdue = None

@@ -1,7 +1,7 @@
 """Where effects run: never on the loop that keeps the node alive, unless an embedder says so.
 
 A handler may block. On a loop of its own it then costs other handlers their time, not the node its
-leadership (scenario S40).
+leadership.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class EffectsRuntime(Protocol):
 
 class GuardedRuntime:
     """Another runtime, whose completions cannot fail unseen: they run on the node's loop but in no
-    turn of it, and asyncio would only log what they raise (scenario S41)."""
+    turn of it, and asyncio would only log what they raise."""
 
     def __init__(self, runtime: EffectsRuntime, guarded: Callable[[Completion], Completion]) -> None:
         """``guarded(callback)`` is the callback that ends the node if it raises."""

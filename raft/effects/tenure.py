@@ -1,4 +1,4 @@
-"""One leader's time in office: activation of every resource, then dispatch, until revoked."""
+"""One term of leadership: waits for the log to be applied, activates every resource, and feeds their queues."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .timeouts import ASK_TIMEOUT_S
 
 
 class Tenure:
-    """Made when this node becomes leader, revoked when it stops being that. Never valid again."""
+    """Created when this node is elected, and revoked for good when it is deposed."""
 
     def __init__(self, context: EffectsContext, authority: Authority, stages: StageClock) -> None:
         self.authority = authority
@@ -52,19 +52,18 @@ class Tenure:
     # -- what the log says ------------------------------------------------------------------------
 
     def entries_applied(self, last_applied: int) -> list[str]:
-        """Entries up to ``last_applied`` are applied. Returns resources whose queue was just filled
-        from the state, which holds what those very entries committed."""
+        """Advance activation. Returns the resources whose queues were just filled, and so include these entries."""
         if not self.recovered:
             for session in self._sessions.values():
                 session.enter(ActivationState.RECOVERING)
             if last_applied < self._term_start_index:
                 return []
-            # Everything that predecessors committed is applied here now: the barrier (S54).
+            # The term's no-op is applied, and with it everything that earlier leaders committed.
             self.recovered = True
             self._stages.reached("catch-up", self._context.clock.monotonic_ns())
-            # Before any activation, so that what they end is not in doubt and not done again.
+            # Before any activation, which would put these commands in doubt or repeat them.
             self._context.late.propose(self._context.node_loop)
-            if self._sessions:  # Else nothing ends that could be forgotten.
+            if self._sessions:  # Without resources there is nothing to retain.
                 self._due.settle(self._context.retention)
             for pending in self._context.machine.pending.values():
                 self._due.watch(pending.values())
@@ -113,7 +112,7 @@ class Tenure:
     # -- operator requests ------------------------------------------------------------------------
 
     def hold(self, operation: Operation) -> None:
-        """It is about to be cancelled."""
+        """See :meth:`Dispatcher.hold`."""
         session = self._sessions.get(operation.resource)
         if session is not None:
             session.dispatcher.hold(operation)
@@ -123,7 +122,7 @@ class Tenure:
         self._sessions[operation.resource].dispatcher.withdraw(operation, then)
 
     def ask(self, operation: Operation, heard: Callable[[Answered | None], None]) -> None:
-        """Ask the resource whether it was applied there; None where that cannot be told soon: somebody waits."""
+        """Ask the resource whether the command was applied. None if it cannot answer quickly."""
         session = self._sessions.get(operation.resource)
         if session is not None and session.resolver.can_ask:
             session.resolver.ask(operation, heard, ASK_TIMEOUT_S)
@@ -145,7 +144,7 @@ class Tenure:
     # -- acting -----------------------------------------------------------------------------------
 
     def pump(self) -> int:
-        """Start what may start. Cluster time of the next retry; 0 if none waits."""
+        """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
         earliest = self._due.pump(self._context.node_loop.cluster_time_ns()) if self.recovered else 0
         for session in self._sessions.values():
             wake_ns = session.dispatcher.pump()
@@ -171,7 +170,7 @@ class Tenure:
             self._record_election()
 
     def _record_election(self) -> None:
-        """Put on record what this change of leader has cost so far."""
+        """Record how long this failover's stages have taken so far."""
         stages = self._stages.seconds()
         names = [stage.stage for stage in stages]
         if names == self._recorded or "reconcile" not in names:
@@ -199,7 +198,7 @@ class Tenure:
 
     @property
     def idle(self) -> bool:
-        """Nothing is under way and every outcome has been heard of."""
+        """No effect is running, and every outcome is applied."""
         return all(session.dispatcher.idle for session in self._sessions.values())
 
     def revoke(self) -> None:

@@ -12,8 +12,7 @@ ANSWER_TIMEOUT_S = 10.0
 """How long a resource may take to answer a claim, or to say what its fence is."""
 
 ASK_TIMEOUT_S = 3.0
-"""How long one may take to say what became of an operation, where a person waits for what depends on it. It may be busy
-with a batch, or away."""
+"""The timeout of a query that an operator is waiting for."""
 
 
 @asynccontextmanager
@@ -24,5 +23,5 @@ async def bounded(seconds: float, what: str) -> AsyncIterator[None]:
             yield
     except TimeoutError as error:
         if not timeout.expired():
-            raise  # Not ours: what the resource says about itself.
+            raise  # The resource's own timeout.
         raise ResourceUnavailable(f"no answer within {seconds:g} s from {what}") from error

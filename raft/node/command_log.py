@@ -1,7 +1,6 @@
-"""One line for every command that has ended: all that a search through logs wants to know of it.
+"""Logs one line per finished command.
 
-The node that leads while it applies the end writes the line. So after a change of leader one may be missing or be
-there twice; what is in the log of the cluster is the record, and this is a view of it.
+The node that leads when the outcome is applied writes it, so around a failover a line may be missing or repeated.
 """
 
 from __future__ import annotations
@@ -17,32 +16,31 @@ from .loop import RaftLoop
 from .observers import LoopObserver
 
 LINES_A_TURN = 64
-"""Written in one turn of the loop; what is behind them waits for the next one."""
+"""Lines written per turn of the loop."""
 WAITING_MAX = 20_000
-"""Lines that may wait. A log that takes them more slowly than commands end loses some, and says how many."""
+"""Lines buffered for a slow log. Further lines are dropped and counted."""
 LINES_A_SECOND = 100
-"""Of commands that went well, with ``Lines.SOME``: a line costs the node's loop about 35 microseconds, which a busy
-node feels. ``commands_left_out`` says how many had none."""
+"""The rate limit for successes with ``Lines.SOME``. A line costs the loop about 35 microseconds."""
 LINES_AT_ONCE = 1000
-"""So many after a quiet time."""
+"""The burst size of that limit."""
 REPORT_INTERVAL_NS = 10_000_000_000
-"""How often it is said how many were left out."""
+"""How often the number of dropped lines is logged."""
 
 _LOG = get_logger("fencepost.commands")
 
 
 class Lines(StrEnum):
-    """Which ends are written: ``node.log_commands``."""
+    """The values of ``node.log_commands``."""
 
     ALL = "all"
     SOME = "some"
-    """All that did not go well, and of the others up to a bound."""
+    """Every unsuccessful command, and successes up to a rate limit."""
     UNSUCCESSFUL = "unsuccessful"
     NONE = "none"
 
 
 class CommandLog(LoopObserver):
-    """Implements ``raft.node.observers.LoopObserver``."""
+    """Buffers lines during a turn and writes them after it."""
 
     def __init__(self, loop: RaftLoop, lines: Lines) -> None:
         self._loop = loop
@@ -74,14 +72,14 @@ class CommandLog(LoopObserver):
                     self._keep(operation)
 
     def _keep(self, operation: Operation) -> None:
-        """As it is now: a person may give it another life before the line is written."""
+        """Format the line now, because the command may be redriven before it is written."""
         if len(self._waiting) >= WAITING_MAX or not self._within_bound(operation):
             self._left_out += 1
             self._report_skipped(self._loop.now())
             return
         self._waiting.append(line_of(operation))
         if not self._scheduled:
-            # In a turn of its own: first the answers of this turn leave.
+            # Later, so that this turn's replies go out first.
             self._scheduled = True
             self._loop.soon(self._write)
 
@@ -135,8 +133,7 @@ def line_of(operation: Operation) -> dict[str, Any]:
 
 
 def seconds_by_state(operation: Operation) -> dict[OperationState, float]:
-    """How long it was in each state before its last one. A long history has lost its middle; what was there counts
-    for the state before the gap."""
+    """Time spent in each earlier state. Rows trimmed from a long history count for the state before the gap."""
     spent: dict[OperationState, float] = {}
     rows = operation.history
     for position in range(len(rows) - 1):

@@ -1,6 +1,4 @@
-"""What happened to one node lately, for whoever asks: ``events``. Kept in memory and gone with the process; what
-the cluster has agreed on, elections and activations, is in its log instead.
-"""
+"""A node's recent local events, kept in memory. Elections and activations are in the replicated state instead."""
 
 from __future__ import annotations
 
@@ -16,11 +14,10 @@ RECENT_EVENTS_KEPT = 256
 
 
 class RecentEvents(LoopObserver):
-    """Implements ``raft.node.observers.LoopObserver``."""
+    """A bounded list of numbered events."""
 
     def __init__(self, node_id: str, time_ns: Callable[[], int], stale_refusals: Mapping[str, int]) -> None:
-        """``time_ns()`` is the wall clock: it is shown and compared with nothing. ``stale_refusals`` counts, by
-        resource, how often this node's token was refused."""
+        """``time_ns`` is for display only. ``stale_refusals`` counts refusals of this node's token by resource."""
         self._node_id = node_id
         self._time_ns = time_ns
         self._stale_refusals = stale_refusals
@@ -32,7 +29,7 @@ class RecentEvents(LoopObserver):
         self._leader = ""
 
     def since(self, number: int) -> list[dict[str, Any]]:
-        """What happened after the one of that number, the oldest first."""
+        """The events after ``number``, oldest first."""
         return [each for each in self._events if each["number"] > number]
 
     def _record(self, event: str, *, resource: str = "", **more: Any) -> None:

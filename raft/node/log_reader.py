@@ -1,4 +1,4 @@
-"""Entries that are on disk only, read on a thread of their own: for slow followers, and for applying after a start."""
+"""Reads entries that are no longer in memory, for slow followers and for replay after a restart."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ from .runner import BlockingRunner
 
 
 class LogReader:
-    """Reads from the log's files what has left the core's memory, one thing after another.
+    """Reads on a worker thread, in order.
 
-    All of it is durable and committed, so what comes back is right whatever has happened meanwhile, and
-    only compaction can have taken it away. Any other error of the disk is as final as a failed write.
+    These entries are committed and durable, so only compaction can remove them. Any other disk error is fatal.
     """
 
     def __init__(self, *, store: LogStore, runner: BlockingRunner, loop: LoopHandle) -> None:
@@ -25,10 +24,10 @@ class LogReader:
         self._runner = runner
         self._loop = loop
         self.readings = 0
-        """For followers, so far."""
+        """Reads for followers so far."""
 
     def for_follower(self, wanted: ReadEntries) -> None:
-        """Carry out ``Effects.read_entries``: the core is told by :class:`EntriesRead`."""
+        """Execute ``Effects.read_entries``, and answer the core with :class:`EntriesRead`."""
         self.readings += 1
         self.read(wanted.start, wanted.end, wanted.bytes_max, partial(self._feed, wanted))
 
@@ -51,5 +50,5 @@ class LogReader:
             self._loop.fail(error)
 
     async def close(self) -> None:
-        """Wait until what is under way has ended. Bounded."""
+        """Wait a bounded time for the current read."""
         await self._runner.close()

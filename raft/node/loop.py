@@ -1,8 +1,7 @@
-"""The one loop of a node: it feeds the pure core and carries out what the core asks for.
+"""A node's main loop: feeds events to the pure core and has its output executed.
 
-Everything that arrives is only put into an inbox; one ``_run`` per turn of the event loop drains
-all of it, so that a busy node makes one write, one frame per peer and one answer per client for
-many commands. No task, future or thread hop is spent on a single command.
+Input is only queued on arrival. One turn drains it all, so a busy node makes one write, one frame per peer and one
+reply per client for many commands, with no task, future or thread hop per command.
 """
 
 from __future__ import annotations
@@ -62,11 +61,10 @@ WRITES_UNDER_WAY_MAX = 2
 
 
 class RaftLoop:
-    """Owns the core, its timer, the writes under way and the waiters.
+    """Holds the core, its timer, the inbox and a :class:`StepExecutor`.
 
-    ``transport`` and ``snapshots`` are set after construction because they need this object: as its
-    handler, and to be told what they have done. Without ``snapshots`` none must be asked for.
-    ``failed`` is completed with the first error that ends the node; whoever composed it must exit.
+    ``transport``, ``snapshots``, ``entries`` and ``divergence`` need this object, so they are set after construction.
+    ``failed`` completes with the first fatal error; the owner must then close the node.
     """
 
     def __init__(
@@ -119,7 +117,7 @@ class RaftLoop:
     def stale_read_age_ns(self) -> int | None:
         """How old the state here may be, nanoseconds, as far as this node knows; None if it knows nothing."""
         if self.applier.last_applied < self.raft.apply_reported:
-            return None  # The rest is applied by and by.
+            return None  # Still applying a backlog.
         return self.raft.stale_age(self._clock.monotonic_ns())
 
     # -- life -------------------------------------------------------------------------------------
@@ -134,7 +132,7 @@ class RaftLoop:
         self.feed(Tick(self._clock.monotonic_ns()))
 
     def stop(self) -> None:
-        """Stop acting. Idempotent. What is waiting hears ``unknown``, or that it was not begun."""
+        """Stop, and answer every waiter with a refusal or ``unknown``. Idempotent."""
         if self.stopped:
             return
         self.stopped = True
@@ -150,7 +148,7 @@ class RaftLoop:
         for end in endings:
             try:
                 end()
-            except Exception as error:  # Whoever cannot hear of the end must not keep the others from it.
+            except Exception as error:  # One failing callback must not skip the others.
                 _LOG.exception("raised while the node was stopping")
                 if not self.failed.done():
                     self.failed.set_result(error)
@@ -170,21 +168,21 @@ class RaftLoop:
 
     @property
     def longest_lag_ns(self) -> int:
-        """How late the timer has come at the most."""
+        """The timer's longest delay."""
         return self._timer.longest_lag_ns
 
     @property
     def lag(self) -> Seconds:
-        """How late the timer has come, each time."""
+        """A histogram of the timer's delays."""
         return self._timer.lag
 
     def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
-        """``callback`` for a timer or a completion: what it raises there ends the node (S41)."""
+        """Wrap a timer or completion callback so that an exception stops the node."""
 
         def call(*arguments: _P.args, **named: _P.kwargs) -> None:
             try:
                 callback(*arguments, **named)
-            except Exception as error:  # A bug: swallowed by the event loop it would end nothing and be seen by nobody.
+            except Exception as error:  # asyncio would only log it.
                 _LOG.exception("callback raised")
                 self.fail(error)
 
@@ -217,18 +215,18 @@ class RaftLoop:
         self.feed(Unreachable(self._clock.monotonic_ns(), peer))
 
     def propose(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
-        """Propose entries for a client; ``sink`` hears what becomes of them, by ``keys`` (one an entry)."""
+        """Propose a client's entries. ``sink`` gets their results by ``keys``, one per entry."""
         if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         elif self._buffer.client_bytes >= self.raft.options.uncommitted_bytes_max:
-            # What waits for writes under way is as little bounded as what waits for its commit.
+            # Buffered proposals have the same bound as uncommitted entries.
             sink.refused(keys, "BUSY", "")
         else:
             self._buffer.add(Proposal(kind, data, sink, keys))
             self.wake()
 
     def propose_internal(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
-        """Propose entries of the leader's own, which finish what is in the log: never refused as BUSY."""
+        """Propose the leader's own entries. They finish existing work, so they are never refused as BUSY."""
         if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         else:
@@ -258,7 +256,7 @@ class RaftLoop:
         self._request(partial(self._change, event, sink), sink)
 
     def transfer_leadership(self, target: str, sink: TransferSink) -> None:
-        """Hand leadership to ``target``, or where it is empty to whoever has the most of the log."""
+        """Transfer leadership to ``target``, or to the most up-to-date follower if it is empty."""
         self._request(partial(self._transfer, target, sink), sink)
 
     def _request(self, begin: Callable[[], None], sink: ChangeSink | TransferSink) -> None:
@@ -279,7 +277,7 @@ class RaftLoop:
         return not self.stopped and self.raft.holds_lease(self._clock.monotonic_ns())
 
     def soon(self, callback: Callable[[], None]) -> None:
-        """Call it in a turn of the event loop of its own; what it raises ends the node."""
+        """Call ``callback`` in a later iteration of the event loop. An exception stops the node."""
         self.event_loop.call_soon(self.guarded(callback))
 
     def wake(self) -> None:
@@ -304,7 +302,7 @@ class RaftLoop:
         self._run()
 
     def storage_failed(self, error: BaseException) -> None:
-        """A write or sync has failed, of the log or of a snapshot: final for the process (S12)."""
+        """A write or sync has failed, of the log or of a snapshot: final for the process."""
         if not self.stopped:
             self.raft.step(StorageFailed(self._clock.monotonic_ns()))
             self.fail(error)
@@ -364,10 +362,11 @@ class RaftLoop:
             self._timer.arm(deadline)
 
     def _proposals_wait(self) -> bool:
-        """Whether proposals wait. While writes are under way the next one gathers everything that arrives, so
-        a busy node makes few large batches, and an idle one waits for nothing; each completion makes a turn.
-        And once the target of a transfer was told to campaign, what this leader still has to finish waits
-        until it is known who finishes it. A new leader also waits until it knows the time."""
+        """Whether proposals stay in the buffer.
+
+        While writes are pending, the next one collects everything that arrives (group commit). Proposals also wait once
+        a transfer's target has been told to campaign, and until a new leader knows the cluster time.
+        """
         raft = self.raft
         if raft.role is not Role.LEADER:
             return False
@@ -422,7 +421,7 @@ class RaftLoop:
     def _tick(self, late: int) -> None:
         now = self._clock.monotonic_ns()
         if late > self.raft.options.stall_bound:
-            # Authority proves progress: this loop did nothing for longer than its bound (S40).
+            # A leader that makes no progress must let another take over.
             _LOG.warning("event loop stalled", seconds=late / 1e9)
             self._inbox.append(StepDown(now, "event loop stalled"))
         self._inbox.append(Tick(now))

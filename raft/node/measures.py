@@ -1,4 +1,4 @@
-"""What a node counts of its own part in the cluster, since it was started."""
+"""Counters of a node's elections and applied commands since it started."""
 
 from __future__ import annotations
 
@@ -17,29 +17,26 @@ _ENDS = TERMINAL | {OperationState.IN_DOUBT}
 
 
 class NodeMeasures(LoopObserver):
-    """Implements ``raft.node.observers.LoopObserver``."""
+    """The source of the Raft and outbox metrics."""
 
     def __init__(self, loop: RaftLoop) -> None:
         self._loop = loop
         self.campaigns = 0
-        """Times that this node missed a leader and asked whether it might ask for votes (pre-vote)."""
+        """Pre-vote rounds started."""
         self.elections_begun = 0
-        """Times that this node became a candidate, and asked for votes."""
         self.elections_won = 0
         self.leader_changes = 0
-        """Times that another leader than before was followed or was this node."""
         self.leaderships_lost = 0
         self.leaderships = Seconds(LEADERSHIP_BOUNDS_S)
-        """How long those that have ended took."""
+        """The durations of past leaderships."""
         self.least_lease_left_ns: int | None = None
-        """The least that was left of the lease when a turn ended, in this leadership or the last one."""
+        """The lowest remaining lease at the end of a turn, in the current or last leadership."""
         self.unapplied_at_election = 0
         """Entries in the log that this node had not applied yet when it was elected last."""
         self.submitted = 0
         """Commands applied under an id that was not known: on every node."""
         self.ended: dict[str, dict[OperationState, int]] = {}
-        """By resource and state: commands that have ended, or got in doubt, as applied here. A command that is given
-        another life may end twice."""
+        """Commands that finished or went in doubt, by resource and state. A redriven command may count twice."""
         self.decisions: dict[tuple[str, str], int] = {}
         """By resource and what was decided: commands that an entry of :data:`INTERVENTIONS` has changed."""
         self.transfers_begun = 0
@@ -87,7 +84,7 @@ class NodeMeasures(LoopObserver):
         index = entry.index
         for operation in operations:
             state = operation.state
-            # What was applied along with it may have taken the operation further: then that one counts.
+            # A later entry of the same batch may have moved it on; count it once, at that entry.
             if state in _ENDS and operation.history[-1][0] == index:
                 ended[state] = ended.get(state, 0) + 1
 

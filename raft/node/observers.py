@@ -1,4 +1,4 @@
-"""What lives beside the core on the node's loop, and hears what happens there."""
+"""The interface of components that follow what happens on the node's loop."""
 
 from __future__ import annotations
 

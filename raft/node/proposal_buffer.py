@@ -1,4 +1,4 @@
-"""Proposals of one turn, or of as many turns as writes are under way, on their way into one event."""
+"""Collects proposals so that they reach the core as one event and the disk as one write."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Reading the state of this node: linearizably, or as it happens to be here, with its age (thesis section 6.4).
+"""Reads of this node's state machines (Raft thesis §6.4).
 
-A linearizable read sees everything that was committed before it was asked for, on whichever node; it
-waits for a quorum to confirm that, and fails by a deadline otherwise (S29, S30). A stale one is answered at
-once and has to be asked for by name.
+A linearizable read, on any node, sees everything committed before it began, or fails by a deadline. A stale read is
+answered at once and labelled with its age.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ class Consistency(StrEnum):
     LEASE = "lease"
     """From the leader's lease where the node's options allow it, else as LINEARIZABLE."""
     STALE = "stale"
-    """What is here now."""
+    """The local state, unconfirmed."""
 
 
 def consistency_of(text: Any, default: Consistency) -> Consistency:
-    """Raises CommandInvalid for a word that is none."""
+    """Raises CommandInvalid for an unknown value."""
     if not text:
         return default
     if text not in list(Consistency):
@@ -40,7 +39,7 @@ def consistency_of(text: Any, default: Consistency) -> Consistency:
 
 
 class LocalReads:
-    """Questions to the state machines of this node."""
+    """Runs queries at a chosen consistency."""
 
     def __init__(self, loop: RaftLoop, leader_address: Callable[[str], str]) -> None:
         self._loop = loop
@@ -52,9 +51,10 @@ class LocalReads:
         done: Callable[[T | None, BaseException | None], None],
         consistency: Consistency = Consistency.LINEARIZABLE,
     ) -> None:
-        """Call ``query()`` on the node's loop as soon as the state here is as ``consistency`` wants it, and
-        then ``done(result, error)``: what it returned or raised, or :class:`NotLeader` if the state could not
-        be confirmed in time. Nothing was done then; asking again is safe."""
+        """Call ``query()`` on the node's loop once the state is recent enough, then ``done(result, error)``.
+
+        The error is the query's own, or :class:`NotLeader` if the read was not confirmed in time. Retrying is safe.
+        """
         asked = _PendingRead(query, done, self._leader_address)
         if consistency is Consistency.STALE:
             asked.ready()
@@ -62,12 +62,12 @@ class LocalReads:
             self._loop.read(asked, lease=consistency is Consistency.LEASE)
 
     async def ask(self, query: Callable[[], T], consistency: Consistency = Consistency.LINEARIZABLE) -> T:
-        """:meth:`read` for whoever can wait. Raises what ``query`` raises, or :class:`NotLeader`."""
+        """The awaitable form of :meth:`read`."""
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
         def done(result: T | None, error: BaseException | None) -> None:
             if answer.done():
-                return  # Whoever asked has given up.
+                return  # The caller was cancelled.
             if error is not None:
                 answer.set_exception(error)
             else:
@@ -78,7 +78,7 @@ class LocalReads:
         return result
 
     def label(self, consistency: Consistency) -> dict[str, Any]:
-        """What an answer says about itself: up to which index, and how old it may be, seconds, if that is known."""
+        """The ``read`` field of a reply."""
         age_ns = 0 if consistency is not Consistency.STALE else self._loop.stale_read_age_ns()
         return {
             "consistency": consistency.value,
@@ -100,7 +100,7 @@ class _PendingRead:
         raised: BaseException | None = None
         try:
             result = self._query()
-        except Exception as error:  # The question's own: it is told, and ends no node.
+        except Exception as error:  # Fails the read, not the node.
             raised = error
         self._done(result, raised)
 

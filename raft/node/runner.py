@@ -1,4 +1,4 @@
-"""Work that blocks, off the node's loop: one piece at a time, in the order in which it was given."""
+"""Runs blocking work off the node's loop, one job at a time, in order."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _Job = tuple[Callable[[], Any], Completion]
 
 class BlockingRunner(Protocol):
     def run(self, work: Callable[[], Any], done: Completion) -> None:
-        """Have ``work()`` done after everything that was given before; call ``done`` on the node's loop."""
+        """Queue ``work``, and call ``done`` on the node's loop when it has finished."""
 
     async def close(self) -> None:
-        """Wait until what is under way has ended, bounded. What has not been begun never is."""
+        """Drop queued jobs, and wait a bounded time for the running one."""
 
 
 class ThreadRunner:
-    """A thread of its own: neither the log, nor handlers, nor name resolution wait for it, or it for them (S43)."""
+    """Uses a dedicated thread, so that it never competes with handlers or name resolution for a pool."""
 
     def __init__(self, node_loop: asyncio.AbstractEventLoop, name: str, *, close_timeout_s: float = 2.0) -> None:
         self._node_loop = node_loop
@@ -48,7 +48,7 @@ class ThreadRunner:
         error: BaseException | None = None
         try:
             result = work()
-        except BaseException as raised:  # Whoever waits must hear that it ended, whatever it was (S41).
+        except BaseException as raised:  # The caller must always get a completion.
             error = raised
         with suppress(RuntimeError):  # The node's loop has closed; nobody is left to tell.
             self._node_loop.call_soon_threadsafe(done, result, error)

@@ -1,7 +1,6 @@
-"""What clients ask of a node: submissions, plain proposals and questions.
+"""Handles client requests (``ports.RequestHandler``): submissions, plain proposals and admin calls.
 
-Implements ``ports.RequestHandler`` on the node's loop. A frame of requests becomes one batch of
-proposals; the answers of one turn leave in one frame a connection.
+A frame of requests becomes one batch of proposals, and a turn's answers leave in one frame per connection.
 """
 
 from __future__ import annotations
@@ -24,8 +23,7 @@ from .reads import LocalReads
 from .waiters.proposals import ProposalSink
 
 PENDING_MAX = 200_000
-"""Commands without an outcome that a node takes in; beyond it submissions are refused as BUSY. All of
-them are kept in memory, on every node."""
+"""Unfinished commands beyond this are refused as BUSY, because every node keeps them in memory."""
 
 _DONE = int(AnswerStatus.DONE)
 _UNCOMMITTED = "leadership was lost before it committed"
@@ -60,7 +58,6 @@ class ClientService(LoopObserver):
         self._machine = machine
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
-        """What an embedder reads his own state machines by."""
         self.router = CallRouter(self.reads, queries, slow_queries or {})
         self._submissions = _SubmissionSink(self)
         self._proposals = _ClientSink(self)
@@ -69,16 +66,16 @@ class ClientService(LoopObserver):
         self._done_expire_at = 0
         self.draining = False
         self.replayed = 0
-        """Submissions of a command that was known already, and that heard its answer or wait for it."""
+        """Repeated submissions of a known command."""
         self.reused = 0
         """Submissions refused because their id stands for another command."""
         self._closed: set[Connection] = set()
-        """Connections that went away in this turn: nobody waits there any more."""
+        """Connections closed in this turn, whose waiters are still to be removed."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
 
     def stop_admitting(self) -> None:
-        """The node is going away: take nothing new in. Questions and replays are answered still."""
+        """Refuse new commands before a stop. Queries and repeats are still answered."""
         self.draining = True
 
     def submit(self, connection: Connection, requests: list[SubmitRequest]) -> None:
@@ -93,8 +90,7 @@ class ClientService(LoopObserver):
                 command = decode_submission(body)
                 operation = known.get(command.operation_id)
                 if operation is not None:
-                    # Only a shortcut: what is applied is committed, so this answer is right on any
-                    # node, leader or not. The judgement itself is made at apply.
+                    # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
                     same = operation.digest == digest(command)
                     self._answer_submission(key, SubmitResult(operation, same, not same))
                 elif len(body) > entry_bytes_max:  # The core would refuse the whole batch.
@@ -158,7 +154,7 @@ class ClientService(LoopObserver):
                         self._operation_ended(operation)
 
     def restored(self, snapshot: Snapshot) -> None:
-        """What commands have become in between was not applied here one by one: look at all that are waited for."""
+        """Commands may have finished within the snapshot, so check all that are awaited."""
         for index in list(self._done_waiters):
             operation = self._machine.by_index.get(index)
             if operation is not None and (operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT):
@@ -180,7 +176,7 @@ class ClientService(LoopObserver):
         self.before_turn_ends(0)
 
     def _turn_or_flush(self) -> None:
-        """Answers leave at the end of a turn; a node that has stopped makes none any more."""
+        """Answers are sent at the end of a turn, but a stopped node has no more turns."""
         if self._loop.stopped:
             self.stopped()
         else:
@@ -251,7 +247,7 @@ class ClientService(LoopObserver):
         elif wait == Wait.DONE and operation.state is OperationState.IN_DOUBT:
             self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
         elif wait == Wait.DONE and operation.state not in TERMINAL and self._loop.raft.role is not Role.LEADER:
-            # A follower may be cut off and never hear how it ends; whoever leads has it in hand.
+            # A follower may be partitioned and never learn the outcome.
             self.queue(connection, _unknown_answer(request_id, operation, replayed, "and this node does not lead"))
         elif wait == Wait.DONE and operation.state not in TERMINAL:
             waiters = self._done_waiters.setdefault(operation.index, [])
@@ -260,7 +256,7 @@ class ClientService(LoopObserver):
             self.queue(connection, _done_answer(request_id, operation, replayed))
 
     def _operation_ended(self, operation: Operation) -> None:
-        """It is done, or in doubt: nobody hears more by waiting on."""
+        """Answer the clients that wait for a command that finished or went in doubt."""
         waiters = self._done_waiters.pop(operation.index, None)
         if waiters:
             for connection, request_id, replayed in waiters:
@@ -322,7 +318,7 @@ def _done_answer(request_id: int, operation: Operation, replayed: bool) -> Answe
 
 
 class _ClientSink(ProposalSink):
-    """Hears what became of plain log proposals."""
+    """Answers clients with the results of their entries."""
 
     def __init__(self, service: ClientService) -> None:
         self._service = service
@@ -346,7 +342,7 @@ class _ClientSink(ProposalSink):
 
 
 class _SubmissionSink(_ClientSink):
-    """Hears what became of proposed submissions."""
+    """The same for outbox commands, whose clients choose how long to wait."""
 
     def accepted(self, keys: Sequence[_Key], first_index: int, term: int) -> None:
         for index, (connection, request_id, wait) in enumerate(keys, first_index):

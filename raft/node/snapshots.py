@@ -1,8 +1,7 @@
-"""Taking, sending, receiving and restoring snapshots: what the core asks for and the disk does (thesis chapter 5).
+"""Taking, sending, receiving and restoring snapshots (Raft thesis chapter 5).
 
-Nothing here holds the node's loop for longer than it takes to copy a list: the state is captured, and a
-received one is swapped in, on the loop; encoding, reading, writing, verifying and parsing are done by a
-:class:`~fencepost.raft.node.runner.BlockingRunner`, whose results come back as events (S19, S36, S40).
+Only capturing and swapping the state happen on the node's loop. Encoding, decoding and I/O run on a worker thread,
+whose results come back as events.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ _LOG = get_logger("fencepost.node")
 
 
 _Part = tuple[str, Snapshot, int, int]
-"""For whom, of what, offset, length."""
+"""Recipient, snapshot, offset, length."""
 
 
 class _Abandoned(Exception):
@@ -43,11 +42,9 @@ class _Abandoned(Exception):
 
 
 class SnapshotKeeper:
-    """Carries out ``take_snapshot``, ``chunks``, ``store_chunks`` and ``restore`` of the core's effects.
+    """Executes the core's ``take_snapshot``, ``chunks``, ``store_chunks`` and ``restore``.
 
-    Everything goes through one ``runner``, so parts are stored in the order in which they were given.
-    An error of the disk is as final as the log's (S12), but for a full one: a snapshot that finds no
-    room is given up, and nothing is lost by that.
+    A single ``runner`` keeps chunks in order. Disk errors are fatal, except a full disk, which only skips the snapshot.
     """
 
     def __init__(
@@ -60,8 +57,7 @@ class SnapshotKeeper:
         send: Callable[[str, Message], None],
         while_loading: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        """``send(to, message)`` hands a message to the transport. ``while_loading()`` is entered around reading
-        a whole state in, on the runner's thread: whoever owns the process may want to prepare it for that."""
+        """``while_loading()`` is entered on the runner's thread while a received state is decoded."""
         self._store = store
         self._applier = applier
         self._runner = runner
@@ -69,15 +65,15 @@ class SnapshotKeeper:
         self._send = send
         self._while_loading = while_loading
         self._prepared: dict[Snapshot, PreparedState] = {}
-        """What was received, and the core has yet to hear of: of two at once where its loop was held up."""
+        """Received snapshots that the core has not processed yet. After a stall there can be two."""
         self._reading: dict[_Part, ReadChunk] = {}
-        """What is being read, and the newest question for it."""
+        """The latest request for each chunk that is being read."""
         self._closing = False
 
     # -- taking -----------------------------------------------------------------------------------
 
     def take(self, label: Snapshot) -> None:
-        """Capture the state, which is the one after ``label.last_index``, now; write it by and by."""
+        """Capture the state at ``label.last_index`` now, and write it in the background."""
         contents = self._applier.capture()
         self._run(partial(self._write, label, contents), partial(self._taken, label))
 
@@ -108,8 +104,7 @@ class SnapshotKeeper:
     # -- sending ----------------------------------------------------------------------------------
 
     def read(self, chunk: ReadChunk) -> None:
-        """Read a part of a snapshot of this node's own and send it. What is asked for again meanwhile is read
-        once: the first part takes as long as all of the snapshot takes to be verified."""
+        """Read and send a chunk. Repeated requests share one read, since the first chunk verifies the whole file."""
         message = chunk.message
         part = (chunk.to, message.snapshot, message.offset, chunk.length)
         begun = part in self._reading
@@ -134,15 +129,14 @@ class SnapshotKeeper:
         self._run(partial(self._receive, part), partial(self._received, part.snapshot))
 
     def _receive(self, part: StoreChunk) -> int | PreparedState | None:
-        """How much is stored now; the state, once that is all of it; None if it is damaged."""
+        """Returns the bytes stored so far, the state once it is complete, or None if it is damaged."""
         snapshot = part.snapshot
         stored = self._store.store_chunk(snapshot, part.offset, part.data)
         if not part.last or stored != snapshot.size_bytes:
             return stored
         if not self._store.finish(snapshot):
             return None
-        # Published, and the core is not told before the state was read: if it cannot be, because a later
-        # version wrote it, the node stops with the log and the state that it had (S55).
+        # Decode before telling the core: if the format is too new, the node stops with its log and state intact.
         with self._while_loading():
             return self._applier.prepare(self._until_closing(self._store.contents(snapshot)))
 
@@ -171,7 +165,7 @@ class SnapshotKeeper:
         self._applier.adopt(prepared, snapshot.last_index)
 
     def settled(self, snapshot: Snapshot) -> None:
-        """The core has done with a received snapshot what it wants to do with it."""
+        """The core has adopted or ignored a received snapshot: free what is left."""
         prepared = self._prepared.pop(snapshot, None)
         if prepared is not None:
             # What is left of it is the old state, or the new one that was not wanted.
@@ -195,6 +189,6 @@ class SnapshotKeeper:
             self._loop.fail(error)
 
     async def close(self) -> None:
-        """Give up what is under way, and wait until it has ended. Bounded."""
+        """Abandon the current job, and wait a bounded time for it to stop."""
         self._closing = True
         await self._runner.close()

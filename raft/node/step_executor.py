@@ -1,9 +1,7 @@
-"""Carrying out what one step of the core asks for, in the order that it is meant in.
+"""Executes the output of one step of the core. The order matters:
 
-The write is handed over first; then what needs no write is sent; then entries for slow followers are read, and
-parts of snapshots are stored and read; then the state machines are replaced, and entries applied; then a
-snapshot is taken of exactly the state that this leaves; and only then anybody is told of roles, transfers,
-configurations and reads.
+Start the write, send what need not wait for it, read entries for slow followers, store and read snapshot chunks,
+restore, apply, snapshot exactly the resulting state, and only then report roles, transfers, configurations and reads.
 """
 
 from __future__ import annotations
@@ -155,7 +153,7 @@ class StepExecutor:
             self.reads.answered(effects.reads, self._applier.last_applied)
 
     def _reject_follower(self, lost: LostEntries) -> None:
-        """Nobody may rest on what that follower says any more, and it least of all (S21)."""
+        """Disconnect a follower that lost acknowledged entries: its votes and acknowledgements cannot be trusted."""
         peer, raft = lost.peer, self._raft
         _LOG.error(
             "follower lost acknowledged entries",
@@ -179,7 +177,6 @@ class StepExecutor:
     def _role_changed(self, change: RoleChange) -> None:
         _LOG.info("role changed", role=change.role.value, term=change.term, leader=change.leader, reason=change.reason)
         if self._leader and not change.leader:
-            # Heard of until now, or, where this node led, until the last message of it was answered.
             heard_at = self._host.now() if self._leader == self._raft.node_id else self._raft.last_leader_contact
             self.last_leader = (self._leader, heard_at)
         self._leader = change.leader

@@ -12,7 +12,7 @@ class SystemClock:
     """``ports.Clock`` from the operating system.
 
     Intervals include the time that the machine was suspended, where the system can tell: a lease
-    must not outlive a closed lid (scenario S46).
+    must not outlive a closed lid.
     """
 
     def monotonic_ns(self) -> int:

@@ -1,4 +1,4 @@
-"""What every change of an operation has to keep in step: counts, tables, the sum of terms, captures."""
+"""Helpers for the rules: they keep counts, tables, the digest and open captures in step with each change."""
 
 from __future__ import annotations
 
@@ -19,24 +19,22 @@ from .state_digest import (
 )
 
 HISTORY_ROWS_MAX = 128
-"""Rows of history an operation keeps. Beyond it the oldest goes, but never the first: a command
-that is put off for days must not grow without bound."""
+"""History rows kept per operation: the first and the most recent."""
 
 SWEEP_MIN = 4096
 """Forgotten operations that may stand in ``in_order`` before it is swept."""
 
 FENCED = "fenced"
-"""The value of ``raft.ports.Guarantee`` for those where no attempt of an earlier leader comes after the next claim."""
+"""The ``raft.ports.Guarantee`` under which no earlier leader's attempt can arrive after a claim."""
 
 _DEAD = OperationState.DEAD
 _R = TypeVar("_R", ActivationRecord, ElectionRecord)
 
 
 def is_current(state: OutboxState, entry: Entry, resource: str, token: FencingToken) -> bool:
-    """Whether an entry speaks for the leader that appended it, and none has followed it.
+    """Whether the token is of the entry's own term and no higher one is active at the resource.
 
-    An entry whose token is of another term than the entry itself was carried over: made by a
-    leader that had lost its term before the entry got into the log (S47).
+    The terms differ if a leader prepared the entry, was deposed, and appended it after being re-elected.
     """
     if token.term != entry.term:
         return False
@@ -51,10 +49,10 @@ def is_fenced(state: OutboxState, resource: str) -> bool:
 
 
 def is_certainly_unapplied(state: OutboxState, entry: Entry, operation: Operation) -> bool:
-    """Whether no attempt on record of an operation has been applied or can be, now that its last one has ended.
+    """Whether no recorded attempt was or can still be applied, given that the last one has ended.
 
-    What was lost with its leader is heard of as soon as a later leader's attempt has ended at a fenced resource,
-    and is not unsure: nothing older comes after the claim, and what has come is recognised.
+    At a fenced resource, a definite answer to the current leader also settles attempts lost with earlier leaders: none
+    can arrive after the claim, and one that arrived before would have been recognised.
     """
     if operation.unsure or not operation.lost:
         return not operation.unsure
@@ -71,7 +69,7 @@ def remember(state: OutboxState, records: deque[_R], record: _R) -> None:
 
 
 def begin_change(state: OutboxState, operation: Operation) -> None:
-    """``operation`` is about to change in what its rows do not say; :meth:`_settle` afterwards."""
+    """Call before changing an operation's fields, and :func:`finish_change` afterwards."""
     if state.captures.active:
         state.captures.keep(operation)
     state.terms -= counters_term(operation) + course_term(operation)
@@ -100,7 +98,7 @@ def finish_change(
 
 
 def _end(state: OutboxState, entry: Entry, operation: Operation, before: OperationState) -> None:
-    """It has come to an end, out of a state that was none, or the dead letters."""
+    """Move a newly terminal operation out of the pending or dead table."""
     operation.finished_ns = entry.time_ns
     table = state.dead if before is _DEAD else state.pending
     del table[operation.resource][operation.index]
@@ -119,7 +117,7 @@ def trim_history(state: OutboxState, operations: list[Operation]) -> None:
 
 
 def forget(state: OutboxState, operation: Operation) -> None:
-    """As if it had never been, but for the count of those. It stays in ``in_order`` until that is swept."""
+    """Remove an operation. It stays in ``in_order`` until the next sweep."""
     if state.captures.active:
         state.captures.keep(operation)
     state.terms = sum_of(state.terms - operation_terms(operation))
@@ -130,7 +128,7 @@ def forget(state: OutboxState, operation: Operation) -> None:
 
 
 def sweep(state: OutboxState) -> None:
-    """Not part of the state, and so not of its rules: it waits for captures, which are not either."""
+    """Drop forgotten operations from ``in_order``. The list is replaced, because captures may be reading it."""
     stale = len(state.in_order) - len(state.operations)
     if stale < SWEEP_MIN or stale * 2 < len(state.in_order):
         return

@@ -1,9 +1,7 @@
-"""The state at one moment, drawn later and elsewhere while the machine goes on (scenario S19).
+"""A copy-on-write view of the operations, which another thread can read while the machine continues.
 
-Copying every operation would hold the loop for a tenth of a second per hundred thousand of them. So only
-how many there are is noted, and one that is about to change is copied then: *copy on write*.
-Whoever draws reads an operation first and looks for its copy afterwards. The machine does it the other
-way round, copy first and change then; so a reading that a change has cut through is never used.
+Copying them all would block the loop for 0.1 s per 100,000. The machine copies an operation before changing it, and the
+reader looks for that copy after reading the original, so a torn read is never used.
 """
 
 from __future__ import annotations
@@ -31,9 +29,9 @@ class Capture:
         self.count = len(in_order)
         self.last_index = last_applied
         self.kept: dict[int, Operation] = {}
-        """By index: operations that have changed since and were not drawn yet, as they were."""
+        """The originals of unread operations that have changed, by index."""
         self.drawn = 0
-        """Index of the last operation that was drawn. It is raised by the one who draws, and read by the machine."""
+        """The index of the last operation read. Written by the reader, read by the machine."""
         self.ended = False
 
     def records(self) -> Iterator[Operation]:
@@ -49,7 +47,7 @@ class Capture:
 
 
 class Captures:
-    """Of one machine: who is still drawing. Used on the machine's thread only."""
+    """The open captures of one state. Used on the machine's thread only."""
 
     __slots__ = ("active",)
 
@@ -64,7 +62,7 @@ class Captures:
         return capture
 
     def keep(self, operation: Operation) -> None:
-        """``operation`` is about to change: whoever has not drawn it yet gets it as it is now."""
+        """Copy an operation that is about to change, for each capture that has yet to read it."""
         index = operation.index
         ended = False
         for capture in self.active:

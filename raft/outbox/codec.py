@@ -106,7 +106,7 @@ class StageSeconds(NamedTuple):
 
 
 class Election(NamedTuple):
-    """What one change of leader cost, by stage (requirements 84, 85)."""
+    """What one change of leader cost, by stage."""
 
     node: str
     token: FencingToken
@@ -221,7 +221,7 @@ def encode(entry: OutboxEntry) -> bytes:
 
 
 def decode(data: bytes) -> OutboxEntry:
-    """Decode a committed entry. Raises :class:`UnknownEntry`: the node must stop, not skip (S55)."""
+    """Decode a committed entry. Raises :class:`UnknownEntry`: the node must stop, not skip."""
     decoder = _DECODERS.get(data[:2])
     if decoder is None:
         raise UnknownEntry(

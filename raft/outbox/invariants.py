@@ -271,7 +271,7 @@ def _change_violations(old: OperationView, new: OperationView, index: int) -> It
 
 
 def lane_violations(state: OutboxState) -> Iterator[str]:
-    """Order within lanes, as every honest leader keeps it (S52). Not enforced at apply: which
+    """Order within lanes, as every honest leader keeps it. Not enforced at apply: which
     command comes next is the dispatcher's decision, and a success is a fact even out of order."""
     for pending in state.pending.values():
         heads: dict[str, Operation] = {}

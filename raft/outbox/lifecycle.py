@@ -69,11 +69,11 @@ class SubmitResult(NamedTuple):
     replayed: bool
     """The same command had been submitted before: this is its stored answer, or joins it."""
     reused: bool
-    """Another command had been submitted under this id: nothing was accepted (S34)."""
+    """Another command had been submitted under this id: nothing was accepted."""
 
 
 class Expired(NamedTuple):
-    """A submission under an id that may have been known and was forgotten: nothing was accepted (S33)."""
+    """A submission under an id that may have been known and was forgotten: nothing was accepted."""
 
     operation_id: str
 
@@ -83,7 +83,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
     known = state.operations.get(operation_id)
     if known is not None:
         # Decided here and not where it was proposed: two nodes may have taken the same id in
-        # at once, and dedupe must be the same on every replica (S33, S34).
+        # at once, and dedupe must be the same on every replica.
         reused = known.digest != digest(command)
         return SubmitResult(known, not reused, reused)
     if state.forgotten_ids_ns and is_expired(state, operation_id):
@@ -163,7 +163,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
     current = is_current(state, entry, resource, token)
     index, time_ns = entry.index, entry.time_ns
     arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
-    terms = 0  # Beside those of the failures, which are added where they are judged.
+    terms = 0  # Of the successes; _fail() adds its own.
     changed = []
     for row in rows:
         operation = pending.get(row[0]) or dead.get(row[0])
@@ -175,7 +175,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
             if current and _fail(state, entry, token, operation, row):
                 changed.append(operation)
             continue
-        # Success is a fact: it counts whatever its attempt, and from whichever leader.
+        # A success counts whatever its attempt or leader: the effect has happened.
         attempt = row[1]
         counts[operation.state] -= 1
         if operation.state is _DEAD:
@@ -206,7 +206,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
 
 
 def _fail(state: OutboxState, entry: Entry, token: FencingToken, operation: Operation, row: OutcomeRow) -> bool:
-    """Failure is an opinion: it counts only if it names the attempt that is under way."""
+    """Apply a failure. It counts only if it names the current attempt and token."""
     trigger = _TRIGGERS[row.verdict]
     if trigger is Trigger.RELEASE and row.next_try_ns:
         trigger = Trigger.POSTPONE
@@ -231,8 +231,10 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, operation: Oper
 def _after_cancel_request(
     state: OutboxState, entry: Entry, operation: Operation, after: OperationState
 ) -> OperationState:
-    """Nobody wants another attempt. Of what was certainly not applied this is the end; a fenced resource is
-    asked once more about anything else, and recognises it."""
+    """The state of a command with a pending cancellation whose attempt did not succeed.
+
+    If it may have been applied, a fenced resource gets one more attempt, which it would recognise.
+    """
     if is_certainly_unapplied(state, entry, operation):
         return TRANSITIONS[Trigger.DROP][operation.state]
     return after if is_fenced(state, operation.resource) else OperationState.IN_DOUBT
@@ -266,7 +268,7 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         operation.lost += 1
         operation.unsure |= activation.guarantee != FENCED
         if operation.cancel_ns and operation.unsure:  # Not at a fenced resource.
-            after = OperationState.IN_DOUBT  # Nobody wants another attempt, and this one may have been applied.
+            after = OperationState.IN_DOUBT  # It must not be retried, and may have been applied.
         note = f"{activation.holder} took over from token {operation.token}"
         finish_change(state, entry, operation, after, operation.attempt, token, note)
         changed.append(operation)

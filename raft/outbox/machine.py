@@ -1,9 +1,7 @@
-"""The replicated outbox: commands, attempts, outcomes and who holds which fence.
+"""The replicated outbox: decodes each entry and passes it, with the state, to the rule for its type.
 
-Pure: the state is a function of the entries applied, in order. No clock, chance, file or log line;
-the only time is the cluster time that entries carry. All judging happens here, at apply, and never
-where an entry was made: an entry may be appended by a leader that is one no longer by the time it
-is applied, and then it is a no-op (S31, S47).
+The state is a pure function of the log; the only time is the cluster time in entries. Every decision is made on apply,
+so an entry that a deposed leader prepared can still become a no-op.
 """
 
 from __future__ import annotations
@@ -64,7 +62,7 @@ class OutboxMachine(OutboxState):
 
         Returns, by what the entry holds: Command: :class:`SubmitResult` or :class:`Expired`. Election, Tick
         and Retention: None. All others: the operations that they changed. Raises :class:`UnknownEntry`,
-        with the state untouched, for an entry of a later version (S55).
+        with the state untouched, for an entry of a later version.
         """
         decoded = decode(entry.data)
         if entry.index <= self.last_applied:
@@ -99,7 +97,7 @@ class OutboxMachine(OutboxState):
         return min(due, default=0)
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as chunks. Captured now; the chunks may be drawn later and on another thread."""
+        """The state as chunks. Captured now; may be consumed later and on another thread."""
         return CapturedChunks(self)
 
     prepare = staticmethod(load)
@@ -119,7 +117,7 @@ class OutboxMachine(OutboxState):
         self.adopt(self.prepare(chunks))
 
     def state_digest(self) -> bytes:
-        """What stands for the state, kept up with every entry (:func:`~.state_digest.digest_of`)."""
+        """The incrementally maintained digest (:func:`~.state_digest.digest_of`)."""
         return digest_of(self)
 
     def state_hash(self) -> bytes:

@@ -1,5 +1,6 @@
-"""What people want of commands that are in the log: cancelled, tried again, judged, given up
-(docs/lifecycle.md). Each is an entry, and whether it can still be had is decided where it is applied.
+"""Applies cancel, redrive, resolve and discard requests, and expired deadlines.
+
+History notes are replicated state: rewording one would make nodes of different versions diverge.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Opera
     trigger = _way_to_cancel(state, entry, operation, cancel)
     after = TRANSITIONS[trigger].get(operation.state)
     if after is None or (trigger is Trigger.CANCEL_LATER and operation.cancel_ns):
-        return []  # It has ended, or is in doubt, where only a word about it helps; or was asked before.
+        return []  # Finished, in doubt, or already requested.
     begin_change(state, operation)
     operation.next_try_ns = operation.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
     operation.cancel_ns = entry.time_ns
@@ -48,12 +49,11 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Opera
 
 
 def _way_to_cancel(state: OutboxState, entry: Entry, operation: Operation, cancel: Cancel) -> Trigger:
-    """Whether it is certain that no attempt of ``operation`` takes effect, now or later, that is not on record.
+    """Cancel at once only if no unrecorded attempt can have taken effect or still can.
 
-    A leader's own dispatches stand before its cancel in the log. What an earlier one has dispatched may be
-    missing there only at a fenced resource, where an effect runs beside its dispatch entry; and of a command that
-    was submitted in this term there is no earlier leader. Behind the claim of a later one the resource refuses what
-    it has not applied, or what ended without that leaves it unsure (``Verdict.UNHEARD``).
+    A leader's own dispatches precede its cancel in the log. An earlier leader's may be missing, but only at a fenced
+    resource, where effects do not wait for their dispatch entry. An attempt after the current claim settles that, or
+    else marks the operation unsure (``Verdict.UNHEARD``).
     """
     if operation.state is OperationState.DISPATCHED:
         return Trigger.CANCEL_LATER
@@ -66,8 +66,7 @@ def _way_to_cancel(state: OutboxState, entry: Entry, operation: Operation, cance
         return Trigger.CANCEL
     if not fenced:
         return Trigger.CANCEL_UNSURE
-    # The resource was asked behind the fence, so nothing older comes after its answer. An attempt of this very
-    # leader may, if it hangs: that one bears the token that is let in.
+    # The query came after the claim, so no earlier leader's attempt can follow it. This leader's own still can.
     return Trigger.CANCEL if cancel.absent and (token is None or token < cancel.token) else Trigger.CANCEL_LATER
 
 
@@ -150,7 +149,7 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Opera
         if after is None:
             continue
         if not is_certainly_unapplied(state, entry, operation):
-            after = _IN_DOUBT  # Nobody knows what its attempts have done, and no other is made.
+            after = _IN_DOUBT  # An attempt may have been applied, and none will follow.
         begin_change(state, operation)
         operation.next_try_ns = 0
         operation.error = f"its deadline passed before attempt {operation.attempt + 1}"
@@ -160,7 +159,7 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Opera
 
 
 def _was_fenced(state: OutboxState, resource: str) -> bool:
-    """Whether a leader may have found the resource to be fenced: what it promises may change while it is used."""
+    """Whether any remembered activation found the resource fenced. Its guarantee can change over time."""
     made = (record.activation for record in state.activations)
     return any(each.resource == resource and each.guarantee == FENCED for each in made)
 

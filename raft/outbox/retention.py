@@ -1,7 +1,6 @@
-"""How long what has ended is remembered (docs/guarantees.md).
+"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept.
 
-By cluster time and by count, both of which all replicas know alike. Never forgotten: what has not ended, and
-dead letters. Whatever has the same end as another is forgotten with it, so that the order among them says nothing.
+Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
 """
 
 from __future__ import annotations
@@ -17,11 +16,10 @@ from .state import OutboxState
 from .state_digest import record_term, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
-"""What has ended within this time is remembered however many there are: a client that has not heard of the end
-may still ask."""
+"""The count limit spares commands younger than this, because their clients may still retry."""
 
 FORGOTTEN_AT_ONCE = 64
-"""With one entry, and those that have the same end as the last of them: no entry is to take much longer than others."""
+"""Commands forgotten per entry, plus ties, so that no entry takes much longer than others."""
 
 
 def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> None:
@@ -32,7 +30,7 @@ def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> N
 
 
 def is_expired(state: OutboxState, operation_id: str) -> bool:
-    """Of an id that is not known: whether it may have been, once."""
+    """Whether an unknown id is old enough to have been forgotten."""
     horizon_ns = state.forgotten_ids_ns
     return horizon_ns > 0 and 0 < time_in_id_ns(operation_id) <= horizon_ns
 

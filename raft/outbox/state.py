@@ -93,7 +93,7 @@ class OutboxState:
         """Free a state that nobody needs any more, operation by operation: to free all of them in one go would
         stop every other thread for as long as that takes."""
         being_read = any(not capture.ended for capture in self.captures.active)
-        if not being_read:  # Whoever draws a snapshot of it looks there for what was forgotten before.
+        if not being_read:  # An open capture still needs this table.
             self.by_index.discard()
         in_order, self.in_order = self.in_order, []
         while in_order and not being_read:

@@ -73,7 +73,7 @@ def counters_term(operation: Operation) -> int:
 
 
 def course_term(operation: Operation) -> int:
-    """For what is out of the ordinary: a time, another place, a wish to cancel, an attempt without an answer."""
+    """For rarely used fields: times, a new place, a cancellation request, an unanswered attempt."""
     index, place = operation.index, operation.place
     not_before_ns, deadline_ns, cancel_ns = operation.not_before_ns, operation.deadline_ns, operation.cancel_ns
     if place == index and not (not_before_ns or deadline_ns or cancel_ns or operation.unsure):

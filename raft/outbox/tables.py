@@ -1,7 +1,7 @@
 """Mappings that never move all of themselves at once.
 
 A dict that outgrows its table copies it while it holds the interpreter: with a million entries that stops every
-other thread, and with them the node's loop, for a tenth of a second, and with ten million for a whole one (S40).
+other thread, and with them the node's loop, for a tenth of a second, and with ten million for a whole one.
 Each of these is many dicts of which one at a time outgrows its own.
 """
 

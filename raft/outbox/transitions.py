@@ -38,7 +38,7 @@ class Verdict(IntEnum):
     RETRY = 3
     """Definite and retryable: counts as a failure, next try at ``next_try_ns``."""
     NOT_ATTEMPTED = 4
-    """Definitely not applied, through no fault of its own: counts nothing (S50)."""
+    """Definitely not applied, through no fault of its own: counts nothing."""
     IN_DOUBT = 5
     """May have been applied, and the resource cannot tell."""
     UNANSWERED = 6
@@ -76,11 +76,11 @@ class Trigger(StrEnum):
     """The same where neither fence nor key protects: never again without a person or a query."""
     CANCEL = "cancel"
     CANCEL_LATER = "cancel-later"
-    """It shall be cancelled, and an attempt is under way: as soon as that is known not to have applied."""
+    """Cancel as soon as the running attempt is known not to have been applied."""
     CANCEL_UNSURE = "cancel-unsure"
-    """It shall be cancelled, and an attempt of it may have been applied: no other is made."""
+    """Cancellation was requested, but an attempt may have been applied."""
     DROP = "drop"
-    """An attempt of what shall be cancelled has ended, and was not applied."""
+    """A pending cancellation completes."""
     EXPIRE = "expire"
     GIVE_UP = "give-up"
     """An operator says of one in doubt that it was not applied."""

@@ -1,4 +1,4 @@
-"""Questions of clients and operators beside submissions: their shapes, and those that are answered later."""
+"""What admin calls share: replies, deadlines, containment of exceptions, and common errors."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Query = Callable[[dict[str, Any]], Any]
 Reply = Callable[[Any, BaseException | None], None]
 
 AdminCall = Callable[[dict[str, Any], Reply], None]
-"""The same, answering later through ``reply(body, error)``, on the node's loop."""
+"""A method that answers through ``reply(body, error)``, now or later, on the node's loop."""
 
 TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0
@@ -84,7 +84,7 @@ class PendingCall:
         return cast(_T, _ContainedSink(self._end, sink))
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """Go on after a pause, unless it has ended by then. One at a time."""
+        """Continue after a delay, unless the call has ended by then. One at a time."""
         if not self.ended:
             self._pause = self._timers.call_later(seconds, self.contained(callback))
 
@@ -118,7 +118,7 @@ def require_leader(loop: RaftLoop, leader_address: Callable[[str], str]) -> None
 
 
 def refused_as(refused: Refused, leader_address: Callable[[str], str], next_step: str) -> FencepostError:
-    """What the core refused, as the error that a client hears."""
+    """Convert the core's refusal to a client error."""
     if refused.code == NotLeader.code:
         return not_leader(refused.leader, leader_address)
     return all_errors()[refused.code](refused.detail or refused.code, next_step=next_step)

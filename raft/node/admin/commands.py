@@ -1,7 +1,6 @@
-"""``command.cancel``, ``redrive``, ``resolve`` and ``discard``, and ``resource.claim``: what people want of commands.
+"""Operator requests: ``command.cancel``, ``redrive``, ``resolve``, ``discard`` and ``resource.claim``.
 
-Each becomes an entry of the log, and what it did is judged there; the answer says what that was. Asked of a node
-that does not lead, nothing is done.
+A request about a command becomes a log entry and is decided when that is applied. The reply reports the decision.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
 
 
 class Tenure(Protocol):
-    """One leader's time in office (``raft.effects.tenure``), as far as it is needed here."""
+    """What these calls need of ``raft.effects.tenure.Tenure``."""
 
     @property
     def token(self) -> FencingToken: ...
@@ -47,7 +46,7 @@ class Tenure(Protocol):
 
 @dataclass
 class CommandCalls:
-    """Slow calls, answered by the leader."""
+    """Answered by the leader only."""
 
     loop: RaftLoop
     machine: OutboxMachine
@@ -65,8 +64,7 @@ class CommandCalls:
         }
 
     def cancel(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``note``, ``timeout_s``. Certain where nothing of the command can have been done; else a wish,
-        and the answer says which."""
+        """``id``, ``note``, ``timeout_s``. If an attempt may be running, cancellation is only requested."""
         tenure, operation, note = self._find(parameters)
         if operation.state is OperationState.CANCELLED:
             reply(_body(operation, "cancelled"), None)
@@ -98,7 +96,7 @@ class CommandCalls:
 
         def answered(answer: Answered | None) -> None:
             found = Found.UNKNOWN if answer is None else answer.found
-            # What this very leader has sent may still be on its way: its claim does not bar it.
+            # This leader's own attempt may still be in flight, and its fence would let it through.
             earlier = operation.token is None or operation.token < tenure.token
             if call.ended:
                 return
@@ -184,7 +182,7 @@ class CommandCalls:
 
 @dataclass
 class _RequestSink(ProposalSink):
-    """Hears what became of one entry (``raft.node.waiters.proposals.ProposalSink``)."""
+    """Replies to a call with the result of its entry."""
 
     _call: PendingCall
     _operation: Operation
@@ -201,7 +199,7 @@ class _RequestSink(ProposalSink):
             elif not operation.cancel_ns and operation.state is OperationState.IN_DOUBT:
                 self._call.fail(_wrong(operation, "it came in doubt before it could be cancelled"))
             elif not operation.cancel_ns:
-                # Its entry speaks for an earlier term of this node, and says nothing in this one.
+                # The entry carried the token of an earlier term, so it was a no-op.
                 self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="ask again"))
             else:
                 self._call.answer(_body(operation, "requested"))

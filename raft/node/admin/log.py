@@ -20,7 +20,7 @@ ReadEntries = Callable[[int, int, int], list[Entry]]
 
 
 class LogCalls:
-    """What ``fencepost log tail`` and ``log get`` ask of a node. It answers for itself, leader or not."""
+    """Serves ``fencepost log tail`` and ``log get`` from the local log, on any node."""
 
     def __init__(self, loop: RaftLoop, runner: BlockingRunner, read: ReadEntries) -> None:
         self._loop = loop
@@ -31,7 +31,7 @@ class LogCalls:
         return {"log.entries": self.entries}
 
     def entries(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``after_index``, or ``last`` (so many from the end on), and ``limit``. What was given up is left out."""
+        """``after_index`` or ``last`` (a count from the end), and ``limit``. Compacted entries are skipped."""
         raft = self._loop.raft
         log, committed = raft.log, raft.commit_index
         limit = _count(parameters, "limit", PAGE_ENTRIES)
@@ -47,7 +47,7 @@ class LogCalls:
         elif start >= log.window_start:
             answer(_fitting(log.slice(start, end)), None)
         else:
-            # What is committed may still wait to be written, with the disk holding what it takes the place of.
+            # Beyond the durable index, the disk may still hold entries that are about to be overwritten.
             work = partial(self._read, start, min(end, raft.durable_index), PAGE_BYTES)
             self._runner.run(work, contained(reply, answer))
 

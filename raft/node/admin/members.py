@@ -1,8 +1,7 @@
-"""``member.add``, ``member.promote`` and ``member.remove``: changes of the cluster, driven by its leader.
+"""``member.add``, ``member.promote`` and ``member.remove``.
 
-A new node becomes a learner first, which costs no quorum anything; once it has caught up and is heard
-of it becomes a voter (S28, thesis section 4.2.1). Whatever is "not yet" is tried again until the call's
-deadline; what can never be is refused at once, with the reason.
+A new node joins as a learner, which does not affect the quorum, and is promoted once it has caught up (Raft thesis
+§4.2.1). Temporary refusals are retried until the call's deadline.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _NODE_ID = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _ADDRESS = re.compile(r"\S+:[0-9]{1,5}")
 
 NOT_YET = frozenset({NotCaughtUp.code, Busy.code})
-"""What the core refuses with these may be done at another moment."""
+"""The codes of temporary refusals."""
 
 
 def configuration_json(configuration: Configuration) -> dict[str, Any]:
@@ -40,7 +39,7 @@ def configuration_json(configuration: Configuration) -> dict[str, Any]:
 
 @dataclass
 class MemberCalls:
-    """The changes, as slow calls. The list is a question (``queries.NodeQueries``)."""
+    """Membership changes, driven by the leader. ``member.list`` is in :mod:`.queries`."""
 
     loop: RaftLoop
     leader_address: Callable[[str], str]
@@ -118,7 +117,7 @@ def _refused(text: str, next_step: str = "fencepost member list") -> ChangeRefus
 
 
 class _MembershipChange:
-    """One change of members on its way: step by step, each until it is committed (``questions.ChangeSink``)."""
+    """A ``ChangeSink`` that commits the steps of one call in turn."""
 
     def __init__(self, calls: MemberCalls, reply: Reply, timeout_s: float, steps: list[Change]) -> None:
         self._calls = calls
@@ -127,13 +126,13 @@ class _MembershipChange:
         self._node = steps[0].node_id
         self._done = 0
         self._committing = False
-        """The step was given to the core, and may be in the log: its end is unknown until it is heard."""
+        """The current step may be in the log, so a timeout means an unknown outcome."""
         self._why_not_yet = "the leader has not looked at it yet"
         self._call = PendingCall(calls.loop, reply, timeout_s, self._overdue)
         pause_ns = calls.loop.raft.options.heartbeat_interval
         self._pause_s = pause_ns / 1e9
         self._last_try_ns = calls.loop.now() + int(timeout_s * 1e9) - 2 * pause_ns
-        """A step that is begun just before the end could only be answered with an unknown one."""
+        """No retry starts after this, since it could only end as unknown."""
 
     def next_step(self) -> None:
         self._committing = True
@@ -142,7 +141,7 @@ class _MembershipChange:
     def refused(self, refusal: Refused) -> None:
         self._committing = False
         why = refusal.detail or refusal.code
-        # A joint configuration is being left by itself, and only then another change can be judged.
+        # A joint configuration ends automatically, and then the change may be possible.
         if refusal.code in NOT_YET or (refusal.code == ChangeRefused.code and self._loop.raft.configuration.is_joint):
             self._why_not_yet = why
             if self._loop.now() < self._last_try_ns:
@@ -183,7 +182,7 @@ class _MembershipChange:
         return kind(self._why_not_yet, next_step="fencepost member list")
 
     def _half_done(self, why: str) -> FencepostError:
-        """Added, and not promoted. Not an error that a client tries again by itself: the node is a member now."""
+        """Added but not promoted. Clients must not retry the addition."""
         return NotCaughtUp(
             f"{self._node} was added as a learner and is no voter yet: {why}",
             next_step=f"fencepost member promote {self._node}",

@@ -1,4 +1,4 @@
-"""Where the calls of clients are answered: questions at once, confirmed ones and slow ones later."""
+"""Routes admin calls to their handlers by method name."""
 
 from __future__ import annotations
 
@@ -11,12 +11,11 @@ from ..reads import Consistency, LocalReads, consistency_of
 from .calls import AdminCall, Query, request_failure
 
 CONFIRMED = frozenset({"command.get", "command.list", "member.list"})
-"""Methods that are linearizable unless a client asks for something else. The others tell what this node
-happens to know, and say so."""
+"""Queries that are linearizable by default. The others default to the local state."""
 
 
 class CallRouter:
-    """Every answer of a question is labelled with ``read``: how it was confirmed, and how old it may be."""
+    """Replies once to each call, and labels query results with their consistency and age."""
 
     def __init__(self, reads: LocalReads, queries: Mapping[str, Query], slow_queries: Mapping[str, AdminCall]) -> None:
         self.queries = dict(queries)

@@ -1,7 +1,6 @@
-"""``cluster.transfer_leader`` and ``cluster.step_down``: leadership given away on purpose (semantics: drain).
+"""``cluster.transfer_leader`` and ``cluster.step_down``.
 
-Effects first: nothing new is started, and what is under way is put on record, within a bound. Then the
-target catches up and takes over. If it does not, this leader goes on as if nothing had been (S08, S49).
+A transfer first drains running effects, for a bounded time. If the target does not take over, this leader resumes.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, ti
 _LOG = get_logger("fencepost.node")
 
 DRAIN_S = 3.0
-"""How long effects under way may hold up a transfer, at the most; half of the call's time where that is shorter."""
+"""The longest wait for running effects, or half the call's timeout if that is shorter."""
 
 
 class Draining(Protocol):
-    """What has effects under way (``raft.effects.coordinator``)."""
+    """Implemented by ``raft.effects.coordinator``."""
 
     def begin_drain(self, when_idle: Callable[[], None]) -> None: ...
 

@@ -1,8 +1,7 @@
-"""How far the state machines are, and what they get next: from memory, or what a start left on disk from there.
+"""Feeds committed entries to the state machines, from memory or from disk.
 
-A start may find millions of committed entries behind the snapshot. They are read and applied a piece at a
-time, and the loop turns in between: heartbeats are answered, and a leader is followed. Whoever waits for an
-index (a read, a proposal, the barrier before effects) waits for what is *applied*, not for what the core gave out.
+A restart may find millions of entries to replay. They are applied in pieces, so that the node keeps answering
+heartbeats. Anything that waits for an index must therefore wait until it is applied, not just committed.
 """
 
 from __future__ import annotations
@@ -18,15 +17,12 @@ PIECE_ENTRIES = 1000
 """Applied in one go; more waits for the loop's next turn."""
 
 CHUNK_ENTRIES = 16_384
-"""Read from the disk in one go, and:"""
+"""The limits of one disk read, with ``CHUNK_BYTES``."""
 CHUNK_BYTES = 4 << 20
 
 
 class ApplyBacklog:
-    """Carries out ``apply_to`` and ``take_snapshot`` of the core's effects, strictly in order.
-
-    ``entries`` is set after construction; without it everything has to be in memory.
-    """
+    """Executes the core's ``apply_to`` and ``take_snapshot``, strictly in order."""
 
     def __init__(
         self,
@@ -36,7 +32,7 @@ class ApplyBacklog:
         applied: Callable[[list[Entry]], None],
         take: Callable[[Snapshot], None],
     ) -> None:
-        """``applied(entries)`` applies them and tells everybody; ``take(label)`` captures the state as it is then."""
+        """``applied(entries)`` applies them and notifies observers. ``take(label)`` captures the current state."""
         self._reader = reader
         self._raft = loop.raft
         self._applier = loop.applier
@@ -49,11 +45,11 @@ class ApplyBacklog:
         self._ready: list[Entry] = []
         """Read from the disk, and not yet applied."""
         self._reading_from = 0
-        """What is being read begins here; 0: nothing is."""
+        """The first index of the read in progress, or 0."""
         self._scheduled = False
 
     def up_to(self, index: int) -> None:
-        """Entries up to ``index`` are committed and durable here: apply them, now or by and by."""
+        """Apply the entries up to ``index``, which are committed and durable, now or in later turns."""
         if index > self._apply_to:
             self._apply_to = index
             if not self._scheduled:
@@ -122,7 +118,7 @@ class ApplyBacklog:
         return entries
 
     def _read(self, first: int) -> None:
-        """Have entries from ``first`` on read, if they are on disk only, while earlier ones are applied."""
+        """Prefetch entries from ``first`` on, if they are only on disk."""
         last = min(self._apply_to, self._raft.log.window_start - 1, first + CHUNK_ENTRIES - 1)
         if self._reading_from or len(self._ready) > CHUNK_ENTRIES // 2 or first > last:
             return

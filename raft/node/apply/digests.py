@@ -1,11 +1,7 @@
-"""Who has which state at which index, and what follows from a difference. No I/O, no clock.
+"""Compares the nodes' state digests. No I/O, no clock.
 
-After every entry whose index is a multiple of :data:`POINT_ENTRIES`, a *point*, each node takes the digests of its
-state machines and tells them to the others. All have applied the same entries, so all digests of a point are the
-same, unless a node has a defect: in its memory, its disk, its program, or the machine that an embedder gave it.
-
-Which side is right cannot be seen. A majority of the voters counts as right, because its state is what clients
-were answered from and what every later leader goes on with; where there is none, nobody can be told to stop.
+At every multiple of :data:`POINT_ENTRIES` (a *point*) each node digests its state machines. A difference means a fault
+in hardware or software. A majority of the voters counts as right; without one, no node is stopped.
 """
 
 from __future__ import annotations
@@ -20,10 +16,10 @@ from ...core.quorum import VoteResult, vote_result
 POINT_ENTRIES = 1_000
 """The same on all nodes. Where it is not, they compare what is a multiple of both."""
 KEPT_POINTS = 64
-"""How many points are remembered, of this node and of each other: for those who come to them later."""
+"""Points kept for comparison with slower nodes."""
 
 Digests = Mapping[int, bytes]
-"""By entry kind. The first byte says how the rest was made: what differs in it is not compared."""
+"""By entry kind. The first byte is a version, and different versions are not compared."""
 
 
 class Standing(Enum):

@@ -1,7 +1,6 @@
-"""Nodes tell each other the digests of their states, and the one that is alone with its own stops.
+"""Exchanges state digests between nodes, and stops a node that a majority disagrees with.
 
-It stops before it can make its state anybody's truth: leadership and every authority over effects first. What
-compares is :mod:`.digests`; this is its mouth, its ears and its emergency brake.
+It gives up leadership first, so that it cannot act on its state. :mod:`.digests` does the comparing.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from .digests import DigestLedger, Digests, Finding, Standing
 _LOG = get_logger("fencepost.node")
 
 REPEAT_NS = 5 * SECOND
-"""A node's last point is told again after so long: to those who were away, or came back to it."""
+"""How often the latest digest is sent again, for peers that missed it."""
 
 
 class DivergenceWatch(LoopObserver):
@@ -58,7 +57,7 @@ class DivergenceWatch(LoopObserver):
         if source not in self._loop.raft.configuration.members:
             return
         theirs = {each.kind: each.digest for each in message.machines}
-        with suppress(StateDiverged):  # The node has ended; nobody is there to be told on this way.
+        with suppress(StateDiverged):  # The node has already stopped.
             self._judge(self.ledger.heard(source, message.index, theirs))
 
     def _broadcast(self, index: int, digests: Digests) -> None:
@@ -69,7 +68,7 @@ class DivergenceWatch(LoopObserver):
                 self._send(member, message)
 
     def _judge(self, found: list[Finding]) -> None:
-        """Raises :class:`StateDiverged` if this node has to stop, after it has."""
+        """Log differences. If outvoted, stop the node and raise :class:`StateDiverged`."""
         for finding in found:
             index, holders = finding.index, ", ".join(finding.holders)
             if finding.standing is Standing.DIFFERS:

@@ -58,7 +58,7 @@ class Applier:
     """Hands each entry to the machine of its kind.
 
     An entry that no machine here knows, or on which a machine raises, is not skipped: the error
-    goes up, the node stops, and ``last_applied`` stays before it (S55, S59).
+    goes up, the node stops, and ``last_applied`` stays before it.
     """
 
     def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
@@ -113,7 +113,7 @@ class Applier:
 
     def capture(self) -> Iterator[bytes]:
         """The state of all machines after ``last_applied``, as the contents of a snapshot. Taken now; may be
-        drawn later and on another thread, while entries are applied (S19)."""
+        drawn later and on another thread, while entries are applied."""
         return encode_snapshot([(kind, machine.snapshot()) for kind, machine in self._machines.items()])
 
     def prepare(self, contents: Iterable[bytes]) -> PreparedState:
@@ -126,7 +126,7 @@ class Applier:
 
     def adopt(self, prepared: PreparedState, last_index: int) -> None:
         """Replace the state of all machines: it is the one after ``last_index``. All of them or none."""
-        # First whoever reads his chunks only now, for he may find that he cannot; nothing has changed then.
+        # Machines that decode only now go first, because they can still fail.
         for kind, machine in self._machines.items():
             if not isinstance(machine, PreparingMachine):
                 machine.restore(prepared.by_kind[kind])

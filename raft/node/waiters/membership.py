@@ -1,4 +1,4 @@
-"""Questions that the core answers in the step in which it is asked: for a change of members, for a transfer."""
+"""Membership changes that wait for their entry to be applied."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .proposals import ProposalSink
 
 
 class ChangeSink(Protocol):
-    """What hears of one change of members. Called on the node's loop; must not raise."""
+    """Receives the result of one membership change. Called on the node's loop; must not raise."""
 
     def refused(self, refusal: Refused) -> None:
         """Certainly not made, and why."""
@@ -26,7 +26,7 @@ class ChangeSink(Protocol):
 
 
 class ChangeWaiter(ProposalSink):
-    """Waits for the entry of a change like for any other (``waiters.ProposalSink``); the keys are its sinks."""
+    """Adapts a change to an ordinary proposal, whose key is the change's sink."""
 
     def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
         for sink in keys:

@@ -1,11 +1,7 @@
-"""Who waits for which log entries, kept by batch, ended in one place (scenario S44).
+"""Proposals that wait for their entries to be applied.
 
-A batch is what one client frame, or one internal caller, proposed together: consecutive indexes of
-one term. Its waiters hear exactly one of:
-
-* ``applied``: these very entries were committed and applied, with the results;
-* ``lost``: other entries were committed in their place, so they certainly were not;
-* ``unknown``: this node can no longer tell.
+A batch has consecutive indexes in one term. Each entry is reported once: ``applied``, ``lost`` (another entry was
+committed at its index) or ``unknown`` (this node can no longer tell).
 """
 
 from __future__ import annotations
@@ -19,7 +15,7 @@ from ...core.entry import Entry
 
 
 class ProposalSink(Protocol):
-    """What hears of a batch of proposals. Called on the node's loop; must not raise."""
+    """Receives the results of proposals. Called on the node's loop; must not raise."""
 
     def accepted(self, keys: Sequence[Any], first_index: int, term: int) -> None:
         """Appended at ``first_index`` on. Not committed yet."""
@@ -45,12 +41,12 @@ class _Batch:
 
 
 class Waiters:
-    """Batches in the order of their indexes, which never overlap, and beside them the overtaken ones."""
+    """Waiting batches, in index order and without overlap."""
 
     def __init__(self) -> None:
         self._batches: deque[_Batch] = deque()
         self._overtaken: list[_Batch] = []
-        """Of earlier leaderships of this node, whose indexes it has since used again."""
+        """Batches from this node's earlier terms whose indexes it has reused."""
 
     def __len__(self) -> int:
         return sum(len(batch.keys) for batch in self._batches) + sum(len(batch.keys) for batch in self._overtaken)
@@ -59,9 +55,8 @@ class Waiters:
         """Wait for ``len(keys)`` entries from ``first_index`` on, appended in ``term``."""
         if not keys:
             return
-        # A batch of an earlier leadership of this node may claim these indexes too. Its entries were
-        # overwritten *here*. Another node may still hold them, lead, and commit them: until something
-        # is committed at their indexes nobody can say that they were lost (S31).
+        # A batch from an earlier term may have these indexes too. It was overwritten here, but another node may still
+        # commit it, so it is not lost until something is committed at its indexes.
         batches = self._batches
         while batches and batches[-1].first_index + len(batches[-1].keys) > first_index:
             overtaken = batches[-1]
@@ -115,19 +110,18 @@ class Waiters:
         batch.sink.lost(keys[ours:])
 
     def superseded(self, last_index: int) -> None:
-        """The state up to ``last_index`` has come as a snapshot: what was committed there nobody here can
-        tell, so everybody who waits for an index up to it hears unknown."""
+        """A snapshot covers the log up to ``last_index``, so the results up to there are unknown."""
         for batch in self._take(last_index):
             batch.sink.unknown(batch.keys)
 
     def leadership_lost(self, expires_at: int) -> None:
-        """Nothing proposed so far is certain any more: it ends by ``expires_at`` at the latest."""
+        """Give every waiting batch a deadline."""
         for batch in (*self._batches, *self._overtaken):
             if not batch.expires_at:
                 batch.expires_at = expires_at
 
     def expire(self, now: int) -> None:
-        """End what has waited past its time as unknown."""
+        """Report overdue batches as unknown."""
         expired = [batch for batch in (*self._overtaken, *self._batches) if 0 < batch.expires_at <= now]
         if not expired:
             return

@@ -1,8 +1,4 @@
-"""Who waits for a read or for a transfer of leadership; each hears one thing, and in its time (S44).
-
-What is asked of the core here is answered by it in the same step, or later, or by the loss of the
-leadership, or never. Whoever waits hears of its end all the same.
-"""
+"""Linearizable reads that wait for a quorum's confirmation, and then for their index to be applied."""
 
 from __future__ import annotations
 
@@ -15,13 +11,13 @@ from ...core.step import NEVER
 
 
 class ReadSink(Protocol):
-    """What hears of one linearizable read. Called on the node's loop; must not raise."""
+    """Receives the result of one read. Called on the node's loop; must not raise."""
 
     def ready(self) -> None:
         """The state machines hold everything that was committed when the read was asked for: read now."""
 
     def refused(self, leader: str) -> None:
-        """Certainly not answered: this node follows nobody, or has just lost its leadership."""
+        """This node knows no leader, or has just been deposed."""
 
     def expired(self) -> None:
         """No quorum confirmed it in time, or the state here did not get that far."""
@@ -35,7 +31,7 @@ class _Read:
 
 
 class Reads:
-    """All of them have the same time to live, so that the oldest is always the first to expire."""
+    """Pending reads. All have the same timeout, so the oldest expires first."""
 
     def __init__(self) -> None:
         self._reads: dict[int, _Read] = {}
@@ -60,7 +56,7 @@ class Reads:
         return asked
 
     def answered(self, answers: Sequence[ReadReady | ReadRefused], last_applied: int) -> None:
-        """The core has spoken. What is asked for within ``ready`` is another read."""
+        """Process the core's answers. A sink may start another read from ``ready``."""
         for answer in answers:
             read = self._reads.get(answer.request_id)
             if read is None:

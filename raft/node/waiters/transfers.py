@@ -9,19 +9,16 @@ from ...core.step import NEVER
 
 
 class TransferSink(Protocol):
-    """What hears of one transfer of leadership. Called on the node's loop; must not raise.
-
-    One of these, and only one.
-    """
+    """Receives exactly one result of a transfer. Called on the node's loop; must not raise."""
 
     def done(self, leader: str, term: int) -> None:
-        """Another node leads now. It is the target, unless somebody else was quicker."""
+        """Another node leads: usually, but not always, the target."""
 
     def refused(self, refusal: Refused) -> None:
-        """Not even begun."""
+        """The transfer was not started."""
 
     def ended(self, reason: str) -> None:
-        """This node leads on."""
+        """The transfer failed, and this node is the leader."""
 
     def unknown(self) -> None:
         """This node does not lead any more, and has not heard who does."""
@@ -37,7 +34,7 @@ class Transfers:
         return len(self._waiting)
 
     def begun(self, sink: TransferSink, expires_at: int) -> None:
-        """``sink`` waits until another node leads, or this one for certain, monotonic nanoseconds at the most."""
+        """Wait for the next leader until ``expires_at`` (monotonic nanoseconds)."""
         self._waiting.append((expires_at, sink))
 
     def ended(self, end: TransferEnded) -> None:
