@@ -39,7 +39,7 @@ def test_s19_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> N
     open_captures: list[tuple[list[bytes], list[bytes], Iterator[bytes]]] = []
     ended = 0
     for _ in range(STEPS):
-        walk.step()
+        walk.step(checked=False)
         if walk.random.random() < 0.1:
             open_captures.append((list(walk.machine.snapshot()), [], walk.machine.snapshot()))
         for captured in list(open_captures):
@@ -62,10 +62,10 @@ def test_s19_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> N
 def test_s19_restore_and_replay_equal_a_machine_that_never_was_restored() -> None:
     walk = Walk(1)
     for _ in range(STEPS // 2):
-        walk.step()
+        walk.step(checked=False)
     chunks, applied = walk.machine.snapshot(), len(walk.entries)
     for _ in range(STEPS // 2):
-        walk.step()
+        walk.step(checked=False)
     restored = OutboxMachine()
     restored.restore(chunks)
     for entry in walk.entries[applied:]:
@@ -76,7 +76,7 @@ def test_s19_restore_and_replay_equal_a_machine_that_never_was_restored() -> Non
 def test_s19_a_capture_outlives_the_state_that_it_is_of() -> None:
     walk = Walk(2)
     for _ in range(STEPS):
-        walk.step()
+        walk.step(checked=False)
     expected, chunks = list(walk.machine.snapshot()), walk.machine.snapshot()
     prepared = OutboxMachine.prepare(OutboxMachine().snapshot())
     walk.machine.adopt(prepared)

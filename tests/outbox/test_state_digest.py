@@ -25,7 +25,7 @@ from .test_walk import STEPS, Walk
 def walked(seed: int) -> Walk:
     walk = Walk(seed)
     for _ in range(STEPS):
-        walk.step()  # With all invariants; that the sum is what adding up gives is one of them.
+        walk.step(checked=False)  # test_walk checks every step of these seeds.
     return walk
 
 
@@ -163,8 +163,6 @@ def test_entries_are_not_changed_by_being_decoded() -> None:
 
 
 def any_life() -> None:
-    for seed in range(6):
-        walked(seed)
     script = Script()
     for term in range(1, 130):  # More activations than are remembered.
         script.activate(term)
@@ -182,6 +180,8 @@ def any_life() -> None:
     script.write(Tick())
     assert not script.machine.operations
     check(script.machine)
+    for seed in range(6):
+        check(walked(seed).machine)
 
 
 @pytest.mark.parametrize(

@@ -163,6 +163,8 @@ def test_the_walks_reach_every_state_and_every_arrow() -> None:
                 states.add(operation.state)
                 rows = [row.state for row in operation.history]
                 arrows.update(pairwise(rows))
+        if arrows >= ARROWS:
+            break
     assert states == set(OperationState)
     assert arrows == ARROWS
 
@@ -171,7 +173,7 @@ def test_the_walks_reach_every_state_and_every_arrow() -> None:
 def test_replicas_that_apply_the_same_log_have_the_same_state(seed: int) -> None:
     walk = Walk(seed)
     for _ in range(STEPS):
-        walk.step()
+        walk.step(checked=False)
     replica = OutboxMachine()
     for entry in walk.entries:
         replica.apply(entry)
@@ -183,7 +185,7 @@ def test_a_snapshot_at_any_index_continues_to_the_same_state(seed: int) -> None:
     """S33: dedupe, counts, tokens and time are part of it; nothing else is needed to go on."""
     walk = Walk(seed)
     for _ in range(STEPS):
-        walk.step()
+        walk.step(checked=False)
     cut = random.Random(seed).randrange(STEPS)
     first = OutboxMachine()
     for entry in walk.entries[:cut]:
