@@ -27,7 +27,8 @@ class DispatchQueue:
     An operation without a lane stands alone. A lane is one queue: it is taken into a batch as a
     run of consecutive operations, and is *busy* from then until :meth:`release_lane`. A lane whose
     head cannot start here (it is in doubt, its effect is not known to this node, or its deadline has
-    passed and that is not on record yet) stands still: what comes after may not overtake it. So does, where ``dead_blocks``, a lane of which there is a dead letter.
+    passed and that is not on record yet) stands still: what comes after may not overtake it.
+    So does, where ``dead_blocks``, a lane of which there is a dead letter.
     """
 
     def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False) -> None:
@@ -157,7 +158,8 @@ class DispatchQueue:
         if name in self._dead:
             head, reason = next(iter(self._dead[name].values())), "dead"
         elif name in self._retrying:
-            head, reason = self._retrying[name], "retrying"
+            head = self._retrying[name]  # A cancellation can put it in doubt while it waits.
+            reason = head.state.value if head.state is OperationState.IN_DOUBT else "retrying"
         elif lane[0].effect not in self._known_effects:
             head, reason = lane[0], "unknown-effect"
         else:
