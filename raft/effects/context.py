@@ -36,6 +36,9 @@ class NodeLoop(Proposer, Protocol):
     def cluster_time_ns(self) -> int:
         """Cluster time as this leader stamps it now: what every deadline in the log is measured by."""
 
+    def knows_time(self) -> bool:
+        """Whether this leader has read a majority of the clocks. Until then its proposals wait."""
+
     def time_uncertainty_ns(self) -> int:
         """How much more time than cluster time shows may have passed since earlier terms."""
 

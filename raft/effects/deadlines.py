@@ -9,11 +9,14 @@ import heapq
 from collections.abc import Iterable
 
 from ..core.token import FencingToken
-from ..outbox.codec import Expiry, OutboxEntry, Retention, Tick
+from ..logs import get_logger
+from ..outbox.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import TERMINAL, Operation, OperationState
-from .proposing import Proposer, propose
+from .context import NodeLoop
+from .proposing import propose
 
+_LOG = get_logger("fencepost.effects")
 _FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)
 
 EXPIRED_AT_ONCE = 256
@@ -25,14 +28,16 @@ FORGETTING_PAUSE_NS = 60 * 1_000_000_000
 class Deadlines:
     """The deadlines watched during one tenure."""
 
-    def __init__(self, machine: OutboxMachine, token: FencingToken, proposer: Proposer) -> None:
+    def __init__(self, machine: OutboxMachine, token: FencingToken, node_loop: NodeLoop) -> None:
         self._machine = machine
         self._token = token
-        self._proposer = proposer
+        self._node_loop = node_loop
         self._deadlines: list[tuple[int, int]] = []
         """Heap of (deadline, index)."""
         self._overdue: dict[int, Operation] = {}
         """Commands past their deadline whose attempt is running or whose expiry is not yet applied."""
+        self._retention: Retention | None = None
+        """What this leader last decided the cluster's retention should be."""
         self._proposed = False
         """An entry is pending, and the next one waits for it."""
 
@@ -41,10 +46,29 @@ class Deadlines:
             if operation.deadline_ns:
                 heapq.heappush(self._deadlines, (operation.deadline_ns, operation.index))
 
-    def settle(self, wanted: Retention) -> None:
-        """Propose this node's configured retention, if the cluster's differs."""
-        if self._machine.retention != wanted:
+    def settle(self, configured: Retention) -> None:
+        """Propose this node's configured retention, unless expiry by age has to be suspended.
+
+        While clocks disagree, cluster time follows the earlier one and may later jump forward. Commands finished
+        in between would then look old, and be forgotten early. So nothing expires by age until a full window after
+        the clocks agree. The suspension is in the log, where the next leader finds it.
+        """
+        if self._retention == configured or not self._node_loop.knows_time():
+            return  # Uncertainty never grows within a term.
+        current, now_ns = self._retention or self._machine.retention, self._node_loop.cluster_time_ns()
+        window_ns = configured.window_ns
+        if 0 < window_ns < TIME_NS_MAX:
+            if self._node_loop.time_uncertainty_ns() > min(window_ns // 16, FORGETTING_PAUSE_NS):
+                window_ns = SUSPENDED
+            elif current.window_ns == SUSPENDED:
+                window_ns += SUSPENDED + now_ns
+            elif current.window_ns > SUSPENDED + now_ns:
+                window_ns = min(current.window_ns, SUSPENDED + now_ns + window_ns)
+        wanted = self._retention = Retention(window_ns, configured.ended_max)
+        if current != wanted:
             self._propose(wanted)
+            if window_ns == SUSPENDED:
+                _LOG.warning("retention suspended", next_step="synchronise the clocks (NTP)")
 
     def pump(self, cluster_time_ns: int) -> int:
         """Propose what is due. Returns the cluster time at which more is due, or 0."""
@@ -81,8 +105,8 @@ class Deadlines:
 
     def _propose(self, entry: OutboxEntry) -> None:
         self._proposed = True
-        propose(self._proposer, entry, applied=self._applied)
+        propose(self._node_loop, entry, applied=self._applied)
 
     def _applied(self) -> None:
         self._proposed = False
-        self._proposer.wake()
+        self._node_loop.wake()

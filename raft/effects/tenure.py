@@ -36,7 +36,7 @@ class Tenure:
         """All resources are active and no command has arrived, so the first-effect stage has not begun."""
         self._activated: list[ResourceSession] = []
         self._recorded: list[str] = []
-        self._due = Deadlines(context.machine, self.token, context.node_loop)
+        self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
         self._sessions = {
             name: ResourceSession(
                 name,
@@ -63,10 +63,8 @@ class Tenure:
             self._stages.reached("catch-up", self._context.clock.monotonic_ns())
             # Before any activation, which would put these commands in doubt or repeat them.
             self._context.late.propose(self._context.node_loop)
-            if self._sessions:  # Without resources there is nothing to retain.
-                self._due.settle(self._context.retention)
             for pending in self._context.machine.pending.values():
-                self._due.watch(pending.values())
+                self._deadlines.watch(pending.values())
             for session in self._sessions.values():
                 session.claim()
         filled = []
@@ -85,7 +83,7 @@ class Tenure:
             if type(result) is SubmitResult and not result.replayed and not result.reused:
                 operation = result.operation
                 if operation.deadline_ns and self.recovered:
-                    self._due.watch((operation,))
+                    self._deadlines.watch((operation,))
                 session = self._sessions.get(operation.resource)
                 if session is not None and session.filled and session.name not in filled:
                     if self._nothing_waited:
@@ -145,7 +143,9 @@ class Tenure:
 
     def pump(self) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
-        earliest = self._due.pump(self._context.node_loop.cluster_time_ns()) if self.recovered else 0
+        if self.recovered and self._sessions:  # Without resources there is nothing to retain.
+            self._deadlines.settle(self._context.retention)
+        earliest = self._deadlines.pump(self._context.node_loop.cluster_time_ns()) if self.recovered else 0
         for session in self._sessions.values():
             wake_ns = session.dispatcher.pump()
             if wake_ns and (not earliest or wake_ns < earliest):

@@ -102,6 +102,9 @@ class RaftLoop:
         """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
         return self.cluster_time.now_ns()
 
+    def knows_time(self) -> bool:
+        return self.cluster_time.known
+
     def time_uncertainty_ns(self) -> int:
         return self.cluster_time.uncertainty_ns
 

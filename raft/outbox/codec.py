@@ -166,6 +166,11 @@ class Tick(NamedTuple):
     """Nothing but its time: something waits for that, and nothing else happens."""
 
 
+SUSPENDED = 1 << 63
+"""A retention window of ``SUSPENDED + t`` suspends expiry by age until cluster time ``t``; 0 is until further notice.
+Only leaders interpret this. To the state machine, of any version, it is just a window of centuries."""
+
+
 class Retention(NamedTuple):
     """How long operations that have ended are remembered. Of the cluster, and not of a node."""
 
@@ -173,6 +178,11 @@ class Retention(NamedTuple):
     """For so long after their end, by cluster time; 0 for ever."""
     ended_max: int = 0
     """So many of them at the most; 0 for any number."""
+
+    @property
+    def age_limit_ns(self) -> int:
+        """The window in force: 0 if there is none, or it is suspended."""
+        return 0 if self.window_ns >= SUSPENDED else self.window_ns
 
 
 OutboxEntry = (

@@ -89,7 +89,7 @@ class OutboxMachine(OutboxState):
         """Cluster time at which the next operation is to be forgotten; 0 if none is."""
         if not self.ended:
             return 0
-        window_ns, ended_max = self.retention
+        window_ns, ended_max = self.retention.age_limit_ns, self.retention.ended_max
         ended_ns = self.ended[0].finished_ns
         due = [ended_ns + window_ns] if window_ns else []
         if ended_max and len(self.ended) > ended_max:

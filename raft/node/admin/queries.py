@@ -138,7 +138,7 @@ class NodeQueries:
         return {
             "operations": len(machine.operations),
             "forgotten": machine.forgotten,
-            "retention_ns": machine.retention.window_ns,
+            "retention_ns": machine.retention.age_limit_ns,
             "retention_count": machine.retention.ended_max,
             "done_watermark": machine.done_watermark,
             "forgotten_ids_ns": machine.forgotten_ids_ns,
