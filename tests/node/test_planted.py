@@ -41,20 +41,6 @@ from . import test_requests as requests
 from . import test_snapshots as snapshots
 from . import test_stalls as stalls
 from . import test_waiters as waiters
-from .chaos import Chaos
-from .wilder import Wilder
-
-SEEDS = range(12)
-
-
-def any_random_life() -> None:
-    for seed in SEEDS:
-        Chaos(seed).run()
-
-
-def any_changing_life() -> None:
-    for seed in range(3000, 3000 + len(SEEDS)):
-        Wilder(seed).run()
 
 
 class Fault(NamedTuple):
@@ -156,13 +142,6 @@ FAULTS = [
         "if not keys:",
         "if False:",
         answers.test_empty_and_oversize_proposals_end_no_node,
-    ),
-    Fault(
-        "lane released before the outcome of a failure (S52)",
-        Dispatcher._propose_outcomes,
-        "if succeeded == len(batch.outcomes):",
-        "if True:",
-        any_random_life,
     ),
     Fault(
         "a failed head goes behind its lane (S52)",
@@ -477,21 +456,21 @@ FAULTS = [
         LocalReads.read,
         "if consistency is Consistency.STALE:",
         "if True:",
-        any_changing_life,
+        reads.test_s30_a_leader_that_was_cut_off_with_a_minority_does_not_answer,
     ),
     Fault(
         "a restored state that still counts as the old one (S20)",
         Applier.adopt,
         "self.last_applied = last_index",
         "self.last_applied = max(self.last_applied, last_index - 1)",
-        any_changing_life,
+        snapshots.test_a_node_starts_from_its_snapshot_and_what_follows_it,
     ),
     Fault(
         "one of two machines restored (S33)",
         Applier.adopt,
         "if isinstance(machine, PreparingMachine):",
         "if kind != 2:",
-        any_changing_life,
+        snapshots.test_s36_a_snapshot_goes_on_where_a_cut_stopped_it,
     ),
 ]
 

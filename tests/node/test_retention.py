@@ -126,7 +126,7 @@ def setting_changed() -> None:
 def test_the_setting_changes_with_the_leader_that_has_another_and_on_all_nodes_alike() -> None:
     setting_changed()
     with (
-        planted(Deadlines.settle, "if self._machine.retention != wanted:", "if not any(self._machine.retention):"),
+        planted(Deadlines.settle, "if current != wanted:", "if not any(current):"),
         pytest.raises(AssertionError),
     ):
         setting_changed()

@@ -9,7 +9,9 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.jepsen.cores.disk import Disk
+from fencepost.jepsen.sim.agenda import Agenda
+from fencepost.jepsen.sim.clock import SimClock
+from fencepost.jepsen.sim.loop import SimLoop
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
@@ -35,9 +37,7 @@ from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.raft.node.step_executor import StepExecutor
 
 from ..core.planting import planted
-from .process import ProcessLoop, SimClock, SimLogStore, as_event_loop
 from .test_requests import Sink
-from .virtual_time import VirtualTimeLoop
 from .world import OPTIONS
 
 MEMBERS = Configuration(("n1", "n2"))
@@ -71,19 +71,17 @@ class Witness:
 
     def __init__(self) -> None:
         self.seen: list[str] = []
-        self.loop = VirtualTimeLoop()
-        self.process = ProcessLoop(self.loop)
+        self.agenda = Agenda()
+        self.loop = SimLoop(self.agenda, SimClock(self.agenda))
 
     def make(self, *effects: Effects) -> RaftLoop:
         applier = Applier({})
-        store = SimLogStore(cast(Disk, self), self.loop, self.process)
-        store.append = lambda write: self.seen.append(f"persist {write.sequence}")  # type: ignore[method-assign]
         loop = RaftLoop(
             raft=cast(Raft, Script(*effects)),
-            log_store=store,
+            log_store=self,
             applier=applier,
-            clock=SimClock(self.loop),
-            loop=as_event_loop(self.process),
+            clock=self.loop.clock,
+            loop=self.loop,
         )
         loop.transport = self
         loop.snapshots = cast(SnapshotKeeper, self)
@@ -93,10 +91,13 @@ class Witness:
 
     def turn(self, loop: RaftLoop, event: Event | None = None) -> None:
         loop.feed(event or Durable(0, 0))
-        self.loop.advance(0.001)
+        self.agenda.run_to(self.agenda.now_ns + 1_000_000)
         assert not loop.failed.done(), loop.failed.result()
 
     # -- Transport, SnapshotKeeper, LoopObserver --------------------------------------------------
+
+    def append(self, write) -> None:
+        self.seen.append(f"persist {write.sequence}")
 
     def send(self, to: str, message: Message) -> None:
         self.seen.append(f"send {to}")
@@ -147,7 +148,7 @@ def witnessing() -> Iterator[Witness]:
         try:
             yield witness
         finally:
-            witness.loop.close()
+            witness.loop.die()
 
 
 def everything() -> Effects:
@@ -171,7 +172,7 @@ def test_everything_that_one_step_can_want_in_its_order() -> None:
     with witnessing() as witness:
         loop = witness.make(Effects(), everything())
         loop.read(sink)
-        witness.loop.advance(0.001)
+        witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert not sink.heard
         loop.applier.last_applied = 3
         witness.turn(loop)
@@ -216,7 +217,7 @@ def test_s19_a_step_that_does_not_fit_what_is_applied_ends_the_node(effects: Eff
         loop = witness.make(effects)
         loop.applier.last_applied = 5
         loop.feed(Durable(0, 0))
-        witness.loop.advance(0.001)
+        witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert words in str(loop.failed.result())
         assert witness.seen == ["stopped"]
 
@@ -226,7 +227,7 @@ def test_entries_that_are_on_disk_only_are_not_skipped_where_nobody_reads_them()
         loop = witness.make(Effects(apply_to=7))
         loop.applier.last_applied = 3
         loop.feed(Durable(0, 0))
-        witness.loop.advance(0.001)
+        witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert isinstance(loop.failed.result(), AssertionError)
         assert witness.seen == ["stopped"]
 
