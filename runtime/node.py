@@ -8,18 +8,20 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from ..raft.core.options import SECOND, Options
+from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ..raft.logs import get_logger
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import ThreadRunner
 from ..raft.node.system import SystemClock, SystemRandomness
+from ..raft.outbox.codec import Retention
 from ..storage.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.handshake import LocalNode
 from ..transport.listener import ClientListener
 from ..transport.peers import PeerTransport
-from . import policies
 from .assembly import AssembledNode, Ports, Settings
 from .config import NodeConfiguration, definitions_digest
 from .definitions import make_resources
@@ -150,15 +152,44 @@ async def _bounded(what: str, closing: Any) -> None:
 
 
 def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
+    election_timeout = configuration.raft.election_timeout_ns
+    options = Options(
+        election_timeout=election_timeout,
+        heartbeat_interval=configuration.raft.heartbeat_ns,
+        stall_bound=election_timeout,
+        # By then an ordinary election would have started anyway.
+        transfer_timeout=election_timeout,
+        chunk_timeout=max(election_timeout, SECOND),
+        snapshot_entries=configuration.snapshots.entries,
+        snapshot_bytes=configuration.snapshots.payload_bytes,
+        retained_entries=configuration.snapshots.retained,
+        retained_bytes=configuration.snapshots.retained_payload_bytes,
+        window_entries=configuration.storage.window,
+        window_bytes=configuration.storage.window_payload_bytes,
+        chunk_bytes=configuration.snapshots.chunk_bytes,
+        lease_reads=parts.lease_reads,
+    )
+    retry, activation, dispatch = {}, {}, {}
+    for name, each in configuration.resources.items():
+        retry[name] = RetryPolicy(
+            max_attempts=each.max_attempts, backoff_ns=each.backoff_ns, backoff_max_ns=each.backoff_max_ns
+        )
+        activation[name] = ActivationPolicy(each.required, each.activation_timeout_ns)
+        dispatch[name] = DispatchPolicy(
+            concurrency=each.calls_at_once,
+            slow_start=each.slow_start,
+            horizon_ns=each.dispatch_horizon_ns,
+            on_dead=OnDead(each.on_dead_name),
+        )
     return Settings(
-        options=policies.options(configuration, lease_reads=parts.lease_reads),
+        options=options,
         peer_address=configuration.node.peer,
         client_address=configuration.node.client,
         peers=configuration.peers,
-        retry_policies={**policies.retry_policies(configuration), **parts.retry_policies},
-        activation_policies={**policies.activation_policies(configuration), **parts.activation_policies},
-        dispatch_policies={**policies.dispatch_policies(configuration), **parts.dispatch_policies},
-        retention=policies.retention(configuration),
+        retry_policies={**retry, **parts.retry_policies},
+        activation_policies={**activation, **parts.activation_policies},
+        dispatch_policies=dispatch,
+        retention=Retention(configuration.outbox.retention_ns, configuration.outbox.retention_count),
         segment_bytes=configuration.storage.segment_bytes,
         low_bytes=configuration.storage.low_bytes,
         snapshots_kept=configuration.snapshots.kept,

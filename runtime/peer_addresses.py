@@ -1,9 +1,9 @@
-"""Whom a node dials: the members of the configuration in force, at the addresses that it knows of them."""
+"""Keeps the transport's peers in step with the cluster's membership."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from typing import Any, Protocol
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import Entry, Snapshot
@@ -16,35 +16,27 @@ from ..transport.address import is_wildcard
 _LOG = get_logger("fencepost")
 
 
-class PeersSetter(Protocol):
-    def __call__(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None: ...
-
-
 class PeerAddresses(LoopObserver):
-    """Follows the configuration (``raft.node.observers.LoopObserver``) and has the transport follow it.
+    """The log decides who is a member, but an address in the configuration file overrides the one in the log.
 
-    The membership is the cluster's and not the file's (S57). The file's addresses come first, so that a
-    node that has moved can be found again by editing it; those that were given with a change of members
-    are for whoever the file does not know. A node without members dials whom its file names, and waits
-    to be added to their cluster.
+    That lets an operator point to a node that has moved. A joining node dials the peers in its file.
     """
 
     def __init__(self, raft: Raft, configured: Mapping[str, str], set_peers: Callable[..., None]) -> None:
         self._raft = raft
         self._configured = dict(configured)
-        self._set_peers: PeersSetter = set_peers
+        self._set_peers = set_peers
         self._departing: tuple[str, ...] = ()
         self._awaited_index = 0
-        """Where the configuration in force stands, while it is not known to be committed."""
+        """The index of the current configuration while it is uncommitted."""
         self._told: tuple[dict[str, str], frozenset[str]] | None = None
 
     def current(self) -> dict[str, str]:
-        """``host:port`` by node id, this node left out. A member whose address nobody knows is not in it:
-        it dials this node, and is answered on what it has dialled."""
+        """``host:port`` of each peer with a known address. The others have to dial this node."""
         configuration = self._raft.configuration
         if not configuration.members:
             return dict(self._configured)
-        # A leader goes on telling former members that they are no members any more.
+        # A leader still has to tell departing members of their removal.
         wanted = [*configuration.members, *self._raft.departing]
         found = {node: self._configured.get(node) or configuration.address(node) for node in wanted}
         return {node: address for node, address in found.items() if address and node != self._raft.node_id}
@@ -66,7 +58,7 @@ class PeerAddresses(LoopObserver):
             _LOG.warning("members whose address nobody has given; they can only dial this node", nodes=unknown)
 
     def follow(self) -> None:
-        """Have the transport dial whom this node wants to reach now, and refuse whom the cluster has removed."""
+        """Dial the current members and refuse the removed ones."""
         raft = self._raft
         self._departing = tuple(raft.departing)
         self._awaited_index = raft.configuration_index if raft.configuration_index > raft.commit_index else 0
@@ -83,7 +75,7 @@ class PeerAddresses(LoopObserver):
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if self._awaited_index and entries[-1].index >= self._awaited_index:
-            self.follow()  # Committed: whom it has removed is not let in again.
+            self.follow()  # Removals are final once committed.
 
     def restored(self, snapshot: Snapshot) -> None:
         self.follow()

@@ -1,4 +1,4 @@
-"""A process that is one node's alone: its settings, its signals, its end."""
+"""A process dedicated to one node: interpreter settings, signals and exit code."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 
 from ..raft.core.errors import FencepostError
+from ..raft.effects.runtime import ThreadRuntime
 from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
 from .node import ComposedNode
-from .parts import Parts, own_thread
+from .parts import Parts
 
 
 async def run_node(configuration: NodeConfiguration) -> int:
@@ -28,7 +28,7 @@ async def run_node(configuration: NodeConfiguration) -> int:
     provide_descriptors(connections=configuration.limits.client_connections, for_resources=for_resources)
     loop = asyncio.get_running_loop()
     # Effects run on another loop of the same kind: most of what one exchange with a server costs is the loop's.
-    parts = Parts(runtime=partial(own_thread, new_loop=type(loop)))
+    parts = Parts(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
     node = ComposedNode(configuration, parts=parts, while_loading=without_collections)
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -50,12 +50,10 @@ async def run_node(configuration: NodeConfiguration) -> int:
 
 
 def settle_process() -> None:
-    """Settings of the whole process, once all of a node is made.
+    """Tune the interpreter once the node is assembled.
 
-    What was made so far lives as long as the process: keep full collections from walking it, and make them
-    rarer. A collection stops the loop for as long as it lasts (S40). And the log's thread needs the interpreter
-    twice a write, while a turn of the node's loop may hold it for milliseconds. Measured: half of the default's
-    time per durable batch while the loop is busy.
+    Garbage collection pauses the loop, so exempt the long-lived objects and collect less often. The log thread needs
+    the GIL twice per write; a short switch interval halves the time per durable batch while the loop is busy.
     """
     gc.collect()
     gc.freeze()
@@ -65,8 +63,7 @@ def settle_process() -> None:
 
 @contextmanager
 def without_collections() -> Iterator[None]:
-    """While a state is loaded hundreds of thousands of objects are made that all stay. To look for garbage among
-    them stops the loop, measured: for 60 ms at a time, and finds none (S40)."""
+    """Loading creates only long-lived objects. Collecting meanwhile would pause the loop for 60 ms at a time."""
     gc.disable()
     try:
         yield

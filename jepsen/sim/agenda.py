@@ -66,12 +66,6 @@ class Agenda:
         self.events_max = 1 << 62
         """A run with more events counts as endless."""
 
-    def next_order(self) -> int:
-        self.last_order += 1
-        if self.last_order > self.events_max:
-            raise Endless(f"more than {self.events_max:,} events")
-        return self.last_order
-
     @staticmethod
     def running() -> asyncio.AbstractEventLoop | None:
         """The thread that runs at this moment."""
@@ -79,23 +73,13 @@ class Agenda:
 
     def put(self, when_ns: int, handle: Handle) -> None:
         """Let ``handle`` run at ``when_ns``, or now if that is over."""
-        heapq.heappush(self.heap, (when_ns, self.next_order(), handle))
+        self.last_order += 1
+        if self.last_order > self.events_max:
+            raise Endless(f"more than {self.events_max:,} events")
+        heapq.heappush(self.heap, (when_ns, self.last_order, handle))
 
-    def run_to(self, end_ns: int) -> None:
-        """Everything that happens up to ``end_ns``, included. What a callback raises comes out here."""
-        self._run(end_ns, None)
-        if end_ns > self.now_ns:
-            self.now_ns = end_ns
-
-    def run_until(self, holds: Callable[[], object], end_ns: int) -> bool:
-        """Run moment by moment until ``holds()``; False if it does not by ``end_ns``."""
-        if self._run(end_ns, holds):
-            return True
-        if end_ns > self.now_ns:
-            self.now_ns = end_ns
-        return False
-
-    def _run(self, end_ns: int, holds: Callable[[], object] | None) -> bool:
+    def run_to(self, end_ns: int, holds: Callable[[], object] | None = None) -> bool:
+        """Run up to and including ``end_ns``, or return True as soon as ``holds()``. Callbacks' errors propagate."""
         previous = asyncio._get_running_loop()
         try:
             while True:
@@ -107,7 +91,7 @@ class Agenda:
             asyncio._set_running_loop(previous)
 
     def _run_on(self, end_ns: int, holds: Callable[[], object] | None) -> bool:
-        """The heart of the simulation, and most of its own cost: no call more than needed."""
+        """The hot loop of the simulation."""
         heap, ready = self.heap, self.ready
         popleft, heappop, set_running_loop = ready.popleft, heapq.heappop, asyncio._set_running_loop
         running: SimLoop | None = None
@@ -131,12 +115,10 @@ class Agenda:
                 callback(*handle.arguments)
             if holds is not None and holds():
                 return True
-            if not heap:
+            if not heap or heap[0][0] > end_ns:
+                self.now_ns = max(self.now_ns, end_ns)
                 return False
-            first = heap[0]
-            if first[0] > end_ns:
-                return False
-            heappop(heap)
+            first = heappop(heap)
             if first[0] > self.now_ns:
                 self.now_ns = first[0]
                 spins = 0

@@ -119,13 +119,6 @@ class Client:
         self._ask(job, at)
         return job
 
-    def give_up(self) -> None:
-        """Stop pursuing; what the last request does is not heard of any more."""
-        job = self.job
-        if job is not None:
-            self._close()
-            self._end(job, Fate.GIVEN_UP, None)
-
     # -- asking -------------------------------------------------------------------------------------
 
     def _choose(self) -> str:

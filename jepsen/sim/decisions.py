@@ -1,7 +1,6 @@
-"""Somebody who looks at commands now and then, and decides about one: cancels it, redrives it, resolves it.
+"""An operator who periodically cancels, redrives or resolves a command.
 
-What he says about a command in doubt is true: he has waited until nothing about it can be on its way any more, and
-looked at the resource.
+Resolutions are always correct: the operator waits until no attempt can still arrive, then checks the resource.
 """
 
 from __future__ import annotations

@@ -12,9 +12,7 @@ from typing import TYPE_CHECKING
 
 from ...raft.core.errors import FencepostError
 from ...transport.codec import Hello, Welcome
-from .agenda import Agenda
 from .link import Link
-from .loop import SimLoop
 
 if TYPE_CHECKING:
     from .network import Network
@@ -22,10 +20,9 @@ if TYPE_CHECKING:
 
 
 class Dialling:
-    def __init__(self, network: Network, agenda: Agenda, outside: SimLoop, chance: Random) -> None:
+    def __init__(self, network: Network, chance: Random) -> None:
         self._network = network
-        self._agenda = agenda
-        self._outside = outside
+        self._outside = network.outside
         self._chance = chance
 
     # -- processes come and go ----------------------------------------------------------------------
@@ -48,15 +45,6 @@ class Dialling:
         link.attempt += 1
         link.backoff_ns = 0
         self._outside.call_after_ns(0, self._dial, link, link.attempt)
-
-    def end(self, link: Link) -> None:
-        """Nobody sends on it any more."""
-        link.dialled_by = None
-        link.up = False
-        link.epoch += 1
-        link.attempt += 1
-        link.stream = None
-        self._take_back(link)
 
     def hang_up(self, link: Link, transport: SimTransport) -> None:
         """This process does not want it any more. What has been sent still arrives where there is no other way back."""
@@ -98,7 +86,9 @@ class Dialling:
             del network.running[transport.name]
         for link in list(network.links.values()):
             if link.dialled_by is transport:
-                self.end(link)
+                link.dialled_by = None
+                link.attempt += 1
+                self.broke(link, link.cause)
             elif link.to == transport.name and link.up:
                 if told:
                     self._outside.call_after_ns(self._half_way_ns(), self._reset, link, link.epoch)

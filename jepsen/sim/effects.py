@@ -1,58 +1,31 @@
-"""The effects' side of one process: the thread that effects run on, and resources as it reaches them."""
+"""The effects thread of a simulated process, and its clients for the resources."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from random import Random
 from typing import Any
 
 from ...raft.core.errors import ResourceUnavailable
 from ...raft.core.token import FencingToken
-from ...raft.effects.runtime import Completion
+from ...raft.effects.runtime import Completion, carry
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from .loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request
 
 
 class SimRuntime:
-    """``EffectsRuntime``: as the real one has a thread for effects, so has this; hops between the two take no time."""
+    """``EffectsRuntime`` on a simulated thread. Switching threads takes no time."""
 
     def __init__(self, node: SimLoop, effects: SimLoop) -> None:
         self._node = node
         self._effects = effects
-        self._tasks: dict[asyncio.Task[None], None] = {}
-        self._closed = False
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        if self._closed:
-            self._node.call_soon(done, None, ResourceUnavailable("effects have ended on this node"))
-        else:
-            self._effects.call_soon(self._start, work, done)
-
-    def _start(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        task = self._effects.create_task(self._carry(work, done))
-        self._tasks[task] = None
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.pop(task, None)
-
-    async def _carry(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        result: Any = None
-        error: BaseException | None = None
-        try:
-            result = await work()
-        except GeneratorExit:
-            raise  # The process has been killed: there is nobody to be told.
-        except BaseException as raised:  # Cancellation too: whoever waits must hear that it ended.
-            error = raised
-        self._node.call_soon(done, result, error)
+        self._effects.call_soon(lambda: self._effects.create_task(carry(work, done, self._node)))
 
     async def close(self) -> None:
-        self._closed = True
-        for task in list(self._tasks):
-            task.cancel()
+        self._effects.die()
 
 
 class ResourceClient:
@@ -93,10 +66,8 @@ class ResourceClient:
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         self.under_way += 1
-        looks = self._outside.hooks.on_effect
-        if looks:
-            for look in tuple(looks):
-                look(self._node, self.name, token)
+        for look in tuple(self._outside.hooks.on_effect):
+            look(self._node, self.name, token)
         try:
             outcomes: list[AttemptOutcome] = await self._call("execute", token, holder, attempts)
             return outcomes

@@ -1,9 +1,10 @@
-"""What clients want and hear, as a history keeps it."""
+"""Client requests and their answers, as recorded in a history."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -32,8 +33,6 @@ class Fate(StrEnum):
     """Certainly not executed, and it never will be."""
     UNKNOWN = "unknown"
     """It may have been executed; nobody will know better by asking again."""
-    GIVEN_UP = "given up"
-    """The client was stopped before it heard the end."""
 
 
 class Reply(NamedTuple):
@@ -44,69 +43,49 @@ class Reply(NamedTuple):
     error: FencepostError | None
 
 
+@dataclass(slots=True, eq=False)
 class Invocation:
     """One request to one process. Times are nanoseconds of the world."""
 
-    __slots__ = ("answer", "answered_ns", "boot", "job", "node", "request_id", "sent_ns")
-
-    def __init__(self, job: Job, request_id: int, node: str, boot: int, sent_ns: int) -> None:
-        self.job = job
-        self.request_id = request_id
-        self.node = node
-        self.boot = boot
-        """0: there was no process, and the connection was refused."""
-        self.sent_ns = sent_ns
-        self.answered_ns = 0
-        """When it was answered or given up; 0: neither yet."""
-        self.answer: Answer | Reply | None = None
+    job: Job
+    request_id: int
+    node: str
+    boot: int
+    """0 if there was no process and the connection was refused."""
+    sent_ns: int
+    answered_ns: int = 0
+    """When it was answered or given up; 0: neither yet."""
+    answer: Answer | Reply | None = None
 
     def __repr__(self) -> str:
         return f"<request {self.request_id} of {self.job.name} to {self.node}/{self.boot}: {self.answer}>"
 
 
+@dataclass(slots=True, eq=False)
 class Job:
-    """One thing that a client wants done, from the first request to the last answer."""
+    """One client operation, with all its retries."""
 
-    __slots__ = (
-        "begun_ns", "client", "data", "ended_ns", "fate", "final", "kind", "lane", "method", "name", "parameters",
-        "payload", "resource", "then", "tries", "wait",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        client: str,
-        kind: Kind,
-        name: str,
-        *,
-        data: bytes = b"",
-        resource: str = "",
-        lane: str = "",
-        payload: bytes = b"",
-        wait: Wait = Wait.COMMITTED,
-        method: str = "",
-        parameters: Mapping[str, Any] | None = None,
-    ) -> None:
-        self.client = client
-        self.kind = kind
-        self.name = name
-        """The operation id of a command; else what tells it from others in the history."""
-        self.data = data
-        """What goes into the log."""
-        self.resource = resource
-        self.lane = lane
-        self.payload = payload
-        self.wait = wait
-        self.method = method
-        self.parameters = dict(parameters or {})
-        self.tries: list[Invocation] = []
-        self.begun_ns = 0
-        self.ended_ns = 0
-        """0: it has not ended."""
-        self.fate = Fate.OPEN
-        self.final: Answer | Reply | None = None
-        """The answer that ended it."""
-        self.then: Callable[[], None] | None = None
-        """Called once, when it has ended."""
+    client: str
+    kind: Kind
+    name: str
+    """The operation id of a command, or else a name that is unique in the history."""
+    data: bytes = b""
+    """The log entry."""
+    resource: str = ""
+    lane: str = ""
+    payload: bytes = b""
+    wait: Wait = Wait.COMMITTED
+    method: str = ""
+    parameters: dict[str, Any] = field(default_factory=dict)
+    tries: list[Invocation] = field(default_factory=list)
+    begun_ns: int = 0
+    ended_ns: int = 0
+    """0: it has not ended."""
+    fate: Fate = Fate.OPEN
+    final: Answer | Reply | None = None
+    """The answer that ended it."""
+    then: Callable[[], None] | None = None
+    """Called once, when it has ended."""
 
     @property
     def done(self) -> bool:

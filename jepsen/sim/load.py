@@ -51,11 +51,11 @@ class Load:
         self.settings = settings or LoadSettings()
         self.clients = [Client(world, f"client{number}") for number in range(1, self.settings.clients + 1)]
         self.jobs: list[Job] = []
-        self._wishes = {client.name: stream(world.seed, f"wishes of {client.name}").random for client in self.clients}
+        self._choices = {client.name: stream(world.seed, f"wishes of {client.name}").random for client in self.clients}
         """What a client wants does not depend on what becomes of it, nor on other clients."""
         self._times = {client.name: stream(world.seed, f"times of {client.name}").random for client in self.clients}
         self.decisions = Decisions(world) if self.settings.decides else None
-        self._counts = dict.fromkeys(self._wishes, 0)
+        self._counts = dict.fromkeys(self._choices, 0)
         self._shift = 0
         """Counts starts and stops; who began to think before the last one does not go on."""
 
@@ -78,7 +78,7 @@ class Load:
         return decided and all(client.job is None for client in self.clients)
 
     def _think(self, client: Client, shift: int) -> None:
-        pause_ns = int(2 * self.settings.think_ns * self._wishes[client.name]())
+        pause_ns = int(2 * self.settings.think_ns * self._choices[client.name]())
         self.world.outside.call_after_ns(pause_ns, self._want, client, shift)
 
     def _want(self, client: Client, shift: int) -> None:
@@ -88,7 +88,7 @@ class Load:
             self._think(client, shift)
             return
         world, settings = self.world, self.settings
-        random = self._wishes[client.name]
+        random = self._choices[client.name]
         self._counts[client.name] += 1
         name = f"{client.name}-{self._counts[client.name]}"
         drawn = random()
@@ -108,7 +108,7 @@ class Load:
 
     def _proposal(self, client: Client) -> bytes:
         """Every value is written once."""
-        random = self._wishes[client.name]
+        random = self._choices[client.name]
         value = self._number(client, self._counts[client.name])
         drawn = random()
         if drawn < 0.4:
@@ -133,7 +133,7 @@ class Load:
 
     def _command(self, client: Client, name: str) -> Job:
         world, settings = self.world, self.settings
-        random = self._wishes[client.name]
+        random = self._choices[client.name]
         resources = settings.resources or list(world.resources)
         resource = resources[int(random() * len(resources))]
         lane = int(random() * (settings.lanes + 1))

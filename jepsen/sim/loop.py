@@ -53,21 +53,12 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._append(handle)
         return handle
 
-    def call_soon_threadsafe(  # type: ignore[override]
-        self, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> Handle:
-        handle = Handle(self, callback, args)
-        self._append(handle)
-        return handle
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
 
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
-        handle = Handle(self, callback, args)
-        agenda = self.agenda
-        handle.due_ns = due_ns = agenda.now_ns + self.clock.true_ns(int(delay * 1e9 + 0.999))
-        agenda.put(due_ns, handle)
-        return handle
+        return self.call_after_ns(self.clock.true_ns(int(delay * 1e9 + 0.999)), callback, *args)
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None

@@ -1,7 +1,8 @@
-"""What is asked of a cluster beside its clients' work: changes of its members, and transfers of leadership."""
+"""The outcome of a membership change or a leadership transfer."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import StrEnum
 
 from ...raft.core.events import Refused
@@ -19,21 +20,18 @@ class End(StrEnum):
     UNKNOWN = "unknown"
 
 
+@dataclass(slots=True, eq=False)
 class Question:
     """A change of members (``ChangeSink``) or a transfer (``TransferSink``), and what became of it."""
 
-    def __init__(self, asked_ns: int, node: str) -> None:
-        self.asked_ns = asked_ns
-        self.node = node
-        """Who was asked."""
-        self.end = End.OPEN
-        self.refusal: Refused | None = None
-        self.index = 0
-        """Of the configuration that was committed."""
-        self.leader = ""
-        """Who leads after a transfer."""
-        self.term = 0
-        self.reason = ""
+    asked_ns: int
+    end: End = End.OPEN
+    refusal: Refused | None = None
+    index: int = 0
+    """Of the configuration that was committed."""
+    leader: str = ""
+    """Who leads after a transfer."""
+    reason: str = ""
 
     @property
     def open(self) -> bool:
@@ -47,15 +45,14 @@ class Question:
     def refused(self, refusal: Refused) -> None:
         self._set(End.REFUSED)
         self.refusal = refusal
-        self.reason = refusal.detail or refusal.code
 
     def committed(self, index: int, term: int) -> None:
         self._set(End.DONE)
-        self.index, self.term = index, term
+        self.index = index
 
     def done(self, leader: str, term: int) -> None:
         self._set(End.DONE)
-        self.leader, self.term = leader, term
+        self.leader = leader
 
     def ended(self, reason: str) -> None:
         self._set(End.LOST)
@@ -71,6 +68,3 @@ class Question:
         """The process that was asked is gone."""
         if self.open:
             self._set(End.UNKNOWN)
-
-    def __repr__(self) -> str:
-        return f"<asked of {self.node}: {self.end} {self.reason or self.leader or self.index}>"

@@ -14,7 +14,7 @@ from ...raft.effects.handlers import Permanent, Retryable
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ...resources.common.asking import UNTOLD, answer, still_holds
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
-from ...resources.common.outcomes import Known
+from ...resources.common.outcomes import Known, failed, replay, superseded, unknown_effect
 
 Effect = Callable[[Attempt], bytes]
 """Applies one attempt and returns its result (JSON). May raise ``Permanent`` or ``Retryable``."""
@@ -181,21 +181,18 @@ class FakeResource:
         store = self.store
         known = store.first.get((self.name, attempt.operation_id))
         if known is not None and self.guarantee is not Guarantee.NAKED:
-            if known.digest != attempt.digest:
-                return _failed(f"OPERATION_ID_REUSED: {attempt.operation_id!r} was applied with another payload")
-            return AttemptOutcome(AttemptStatus.SUCCEEDED, known.result, "", True)
+            return replay(attempt, Known(known.digest, known.result))
         place = (token.incarnation, attempt.index)
         mark = store.lanes.get((self.name, attempt.lane)) if attempt.lane else None
         if mark is not None and place <= mark and self.guarantee is Guarantee.FENCED:
-            return _failed(f"LANE_SUPERSEDED: lane {attempt.lane!r} has moved on to index {mark[1]}")
+            return superseded(attempt, mark[1])
         effect = self._effects.get(attempt.effect)
         if effect is None:
-            why = f"this node knows no effect {attempt.effect!r} of this resource"
-            return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
+            return unknown_effect(attempt)
         try:
             result = effect(attempt)
         except Permanent as error:
-            return _failed(error.message)
+            return failed(error.message)
         except Retryable as error:
             return AttemptOutcome(AttemptStatus.RETRY, b"", error.message, False)
         accepted = AcceptedOperation(
@@ -218,7 +215,3 @@ class FakeResource:
         if attempt.lane:
             store.lanes[self.name, attempt.lane] = place
         return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", False)
-
-
-def _failed(why: str) -> AttemptOutcome:
-    return AttemptOutcome(AttemptStatus.FAILED, b"", why, False)

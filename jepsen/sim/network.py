@@ -7,7 +7,6 @@ lost tells nobody; a connection that breaks tells its sender, as the real transp
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from heapq import heappush
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -51,10 +50,8 @@ class Network:
         self.outside = outside
         self._random = chance.random
         self._chance = chance
-        self.settings = settings
-        self._troubled = False
         self.set(settings)
-        self.dialling = Dialling(self, agenda, outside, chance)
+        self.dialling = Dialling(self, chance)
 
     def set(self, settings: NetworkSettings) -> None:
         """Behave like this from now on."""
@@ -68,7 +65,7 @@ class Network:
     def link(self, source: str, to: str) -> Link:
         found = self.links.get((source, to))
         if found is None:
-            found = self.links[source, to] = Link(self, source, to)
+            found = self.links[source, to] = Link(source, to, self.outside, self.hooks.on_delivered)
         return found
 
     # -- faults -------------------------------------------------------------------------------------
@@ -124,34 +121,13 @@ class Network:
     # -- messages -----------------------------------------------------------------------------------
 
     def carry(self, link: Link, message: Message) -> None:
-        """A message leaves on a connection that is up. The usual case in one go, as most of a run is this."""
+        """Send a message on a connection that is up."""
         if self._looks:
-            self._show(link, message)
+            self.hooks.call(self._looks, link.source, link.to, message)
         if link.troubled or self._troubled:
             self._carry_with_trouble(link, message)
-            return
-        # One draw says both how long it takes and whether anything is unusual.
-        drawn = self._random()
-        agenda = self._agenda
-        if drawn < self._usual:
-            arrives_ns = agenda.now_ns + self._delay_min_ns + int(drawn * self._delay_spread_ns)
         else:
-            arrives_ns, message = self._unusual(drawn, message)
-        if self._ordered:
-            if arrives_ns < link.arrived_at_ns:
-                arrives_ns = link.arrived_at_ns
-            else:
-                link.arrived_at_ns = arrives_ns
-        handle = Handle(link.loop, link.deliver, (link.epoch, message))
-        heappush(agenda.heap, (arrives_ns, agenda.next_order(), handle))
-
-    def _show(self, link: Link, message: Message) -> None:
-        try:
-            for look in self._looks:
-                look(link.source, link.to, message)
-        except Exception as error:
-            self.hooks.failed(error)
-            raise
+            self._deliver_later(link, message)
 
     def _unusual(self, drawn: float, message: Message) -> tuple[int, Message]:
         """The long tail of delays, and the messages that travel as bytes."""
@@ -188,7 +164,7 @@ class Network:
             self._deliver_later(link, message)
 
     def _deliver_later(self, link: Link, message: Message) -> None:
-        drawn = self._random()
+        drawn = self._random()  # One draw decides both the delay and whether it is unusual.
         arrives_ns = self._agenda.now_ns + self._delay_min_ns + int(drawn * self._delay_spread_ns)
         if drawn >= self._usual:
             arrives_ns, message = self._unusual(drawn, message)

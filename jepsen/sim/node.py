@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 CLUSTER_ID = "sim"
 DATA_DIRECTORY = "/data"
 POINT_ENTRIES = 32
-"""Nodes compare the digests of their states this often: no log of a simulation is as long as a real one."""
+"""Entries between state digest comparisons; small, because simulated logs are short."""
 
 
 def client_address(name: str) -> str:
@@ -119,15 +119,10 @@ class SimNode(AssembledNode):
     def _synced(self, sequence: int) -> None:
         world = self._world
         world.trace.mix(world.agenda.now_ns, self.host.number, -1, sequence)
-        try:
-            for look in world.hooks.on_sync:
-                look(self, sequence)
-        except Exception as error:
-            world.fail(error)
-            raise
+        world.hooks.call(world.hooks.on_sync, self, sequence)
 
     def state_hash(self) -> str:
-        """Of the state machines: equal on two nodes exactly if their states are equal (up to collision)."""
+        """A hash of both state machines."""
         registers = sorted(self.registers.values.items())
         known = hashlib.blake2b(self.machine.state_hash(), digest_size=16)
         known.update(repr((self.registers.entries, registers)).encode())
@@ -160,7 +155,7 @@ _step = Raft.step
 
 
 class SimRaft(Raft):
-    """The core, watched: every step goes into the trace and to whoever looks on."""
+    """The core, with every step reported to the trace and the observers."""
 
     def __init__(self, world: Surroundings, node: SimNode, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -168,31 +163,17 @@ class SimRaft(Raft):
         self._node = node
         self._number = node.host.number
         self._record = world.trace.step
-        self._agenda = world.agenda
-        self._watched = world.hooks.stepping
         self._before = world.hooks.before_step
         self._looks = world.hooks.on_step
 
     def step(self, event: Event) -> Effects:
-        if self._watched:
-            return self._step_watched(event)
-        try:
-            effects = _step(self, event)
-        except Exception:
-            self._record(self._agenda.now_ns, self._number, self, event, None)
-            raise
-        self._record(self._agenda.now_ns, self._number, self, event, effects)
-        if effects.role_changes:
-            self._world.roles_changed(self._node, effects.role_changes)
-        return effects
-
-    def _step_watched(self, event: Event) -> Effects:
         world = self._world
         effects: Effects | None = None
         try:
             for look in self._before:
                 look(self._node, event)
-            before = summarize(self)
+            if self._looks:
+                before = summarize(self)
             try:
                 effects = _step(self, event)
             finally:
@@ -202,14 +183,14 @@ class SimRaft(Raft):
             if effects.role_changes:
                 world.roles_changed(self._node, effects.role_changes)
         except Exception as error:
-            # The node would end because of it, but not always the run.
-            world.fail(error)
+            if self._before or self._looks:  # A failed check must end the run, not just this node.
+                world.fail(error)
             raise
         return effects
 
 
 class SimApplier(Applier):
-    """The applier, watched."""
+    """The applier, with every batch reported to the trace and the observers."""
 
     def __init__(self, world: Surroundings, node: SimNode, machines: Mapping[int, Machine]) -> None:
         super().__init__(machines, point_entries=POINT_ENTRIES)
@@ -221,10 +202,5 @@ class SimApplier(Applier):
         world = self._world
         contents = crc32(b"".join([entry.data for entry in entries]))
         world.trace.mix(world.agenda.now_ns, self._node.host.number, -2, entries[-1].index, contents)
-        try:
-            for look in world.hooks.on_applied:
-                look(self._node, entries, results)
-        except Exception as error:
-            world.fail(error)
-            raise
+        world.hooks.call(world.hooks.on_applied, self._node, entries, results)
         return results

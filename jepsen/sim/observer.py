@@ -5,7 +5,7 @@ A hook that raises ends the run. Hooks that nobody overrides cost nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.entry import Entry
@@ -68,15 +68,10 @@ class Observer:
 
 
 class Hooks:
-    """For each hook the callbacks of the observers that override it.
-
-    ``failed(error)`` ends the run; it is for hooks called from within a node, which would catch it.
-    """
+    """For each hook, the callbacks of the observers that override it. ``failed(error)`` ends the run."""
 
     def __init__(self, failed: Callable[[BaseException], None]) -> None:
         self.failed = failed
-        self.stepping: list[str] = []
-        """Not empty if anybody looks at steps: names of hooks."""
         self.node_started: list[Callable[[SimNode], None]] = []
         self.node_ended: list[Callable[[SimNode, str], None]] = []
         self.before_step: list[Callable[[SimNode, Event], None]] = []
@@ -92,9 +87,16 @@ class Hooks:
         self.on_invoked: list[Callable[[Invocation], None]] = []
         self.on_answered: list[Callable[[Invocation, Answer | Reply | None], None]] = []
 
+    def call(self, callbacks: Sequence[Callable[..., None]], *arguments: object) -> None:
+        """Call hooks from inside a node, which would otherwise catch their errors."""
+        try:
+            for callback in callbacks:
+                callback(*arguments)
+        except Exception as error:
+            self.failed(error)
+            raise
+
     def add(self, observer: Observer) -> None:
         for name, callbacks in vars(self).items():
-            if name not in ("failed", "stepping") and getattr(type(observer), name) is not getattr(Observer, name):
+            if name != "failed" and getattr(type(observer), name) is not getattr(Observer, name):
                 callbacks.append(getattr(observer, name))
-                if name in ("before_step", "on_step"):
-                    self.stepping.append(name)

@@ -72,8 +72,8 @@ class Processes(Surroundings):
         host.refused = None
         host.node = node
         raft = node.raft
-        self.trace.note(self.now_ns, host.name, "started: boot", node.boot, "term", raft.current_term, "log to",
-                        raft.log.last_index, "committed", raft.commit_index)  # fmt: skip
+        state = ("term", raft.current_term, "log to", raft.log.last_index, "committed", raft.commit_index)
+        self.trace.note(self.now_ns, host.name, "started: boot", node.boot, *state)
         node.loop.failed.add_done_callback(lambda failed: self._exits(node, failed.result()))
         for look in self.hooks.node_started:
             look(node)
@@ -173,10 +173,7 @@ class Processes(Surroundings):
             if host.node is node:
                 self._end_in_order(host, node, "stopped")
 
-        def begin() -> None:
-            node.process.loop.create_task(end())
-
-        node.process.loop.call_soon(begin)
+        node.process.loop.call_soon(lambda: node.process.loop.create_task(end()))
 
     def pause(self, name: str, duration_ns: int = 0) -> None:
         """SIGSTOP; with a duration SIGCONT after it."""

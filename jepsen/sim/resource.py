@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import copy
+from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -89,38 +90,26 @@ class ResourceCall(NamedTuple):
         return self.kind in QUESTIONS
 
 
+@dataclass(slots=True, eq=False)
 class Request:
     """A call under way."""
 
-    __slots__ = ("attempts", "boot", "fail", "holder", "kind", "node", "reply", "sent_ns", "token")
-
-    def __init__(
-        self,
-        kind: str,
-        node: str,
-        boot: int,
-        token: FencingToken,
-        holder: str,
-        attempts: Sequence[Attempt],
-        sent_ns: int,
-        reply: Callable[[Any, BaseException | None], None],
-    ) -> None:
-        """``reply(result, error)`` sends the answer on its way back; nobody may hear it."""
-        self.kind = kind
-        self.node = node
-        self.boot = boot
-        self.token = token
-        self.holder = holder
-        self.attempts = attempts
-        self.sent_ns = sent_ns
-        self.reply = reply
+    kind: str
+    node: str
+    boot: int
+    token: FencingToken
+    holder: str
+    attempts: Sequence[Attempt]
+    sent_ns: int
+    reply: Callable[[Any, BaseException | None], None]
+    """Sends back ``(result, error)``, which may never arrive."""
 
 
 NO_TOKEN = FencingToken(0, 0)
 
 
 class OutsideResource:
-    """One resource. ``outside`` is the thread of the world, ``newest_term`` what the newest leader's term is."""
+    """One resource. ``outside`` is the thread of the world."""
 
     def __init__(
         self,
@@ -143,32 +132,26 @@ class OutsideResource:
         """(nanoseconds, what) of restarts, restores and outages."""
         self.zombies = 0
         """Calls that arrived after a later leader had been elected."""
-        self.zombies_accepted = 0
         self.unreached: dict[str, None] = {}
         """Nodes whose calls do not arrive here, nor answers there."""
         self.hanging = False
         self.lost_answers = 0
-        """So many answers of calls that were carried out get lost from now on."""
+        """So many answers of calls that were executed get lost from now on."""
         self._lost_untold = False
         self.outside = outside
         self._chance = chance
         self.hooks = hooks
         self._newest_token = newest_token
         self._record = record
-        self._cluster_id = cluster_id
         self._connections = 0
         """Raised when all connections break; what came on an earlier one gets no answer."""
         self._open: dict[Request, None] = {}
         self._held: list[Request] = []
-        self.inner = self._make_inner()
-
-    def _make_inner(self) -> FakeResource:
-        spec = self.spec
-        return FakeResource(
+        self.inner = FakeResource(
             spec.name,
             spec.effects,
             store=self.store,
-            cluster_id=self._cluster_id,
+            cluster_id=cluster_id,
             guarantee=spec.guarantee,
             batch_limit=spec.batch_limit,
             concurrency=spec.concurrency,
@@ -199,7 +182,7 @@ class OutsideResource:
         self.hanging = True
 
     def go_on(self) -> None:
-        """What has waited is carried out now, by whomever it was sent."""
+        """What has waited is executed now, by whomever it was sent."""
         self._note("goes on")
         self.hanging = False
         held, self._held = self._held, []
@@ -207,26 +190,21 @@ class OutsideResource:
             self.outside.call_after_ns(self._service_ns(), self._act, request, self._connections)
 
     def lose_answers(self, count: int = 1, *, told: bool = True) -> None:
-        """The next ``count`` calls are carried out and their answers lost. ``told``: the connection breaks at
+        """The next ``count`` calls are executed and their answers lost. ``told``: the connection breaks at
         once, and the caller knows that it does not know; else it waits until its patience ends."""
         self.lost_answers = count
         self._lost_untold = not told
 
     def backup(self) -> MemoryStore:
         """What a backup made now would hold."""
-        made = copy(self.store)
-        for name, value in vars(self.store).items():
-            if isinstance(value, dict | list):
-                setattr(made, name, value.copy())
+        made = MemoryStore()
+        vars(made).update({name: copy(value) for name, value in vars(self.store).items()})
         return made
 
     def restore(self, backup: MemoryStore) -> None:
         """Go back to an old backup of its own: the fence and the memory of operations go back with it."""
         self._note(f"restored to {len(backup.operations)} of {len(self.store.operations)} operations")
-        down = self.store.down
-        for name, value in vars(backup).items():
-            setattr(self.store, name, value.copy() if isinstance(value, dict | list) else value)
-        self.store.down = down
+        vars(self.store).update({name: copy(value) for name, value in vars(backup).items()}, down=self.store.down)
         for look in self.hooks.on_restored:
             look(self)
         self._break_connections()
@@ -264,7 +242,7 @@ class OutsideResource:
     def _act(self, request: Request, connections: int) -> None:
         """The atomic step: decide, and do it."""
         if connections != self._connections and self._chance.random() < 0.5:
-            return  # The connection broke before it had begun. Otherwise it is carried out, for nobody.
+            return  # The connection broke before it had begun. Otherwise it is executed, for nobody.
         result: Any = None
         error: FencepostError | None = None
         inner = self.inner
@@ -321,9 +299,7 @@ class OutsideResource:
             zombie,
         )
         self.calls.append(call)
-        if zombie:
-            self.zombies += 1
-            self.zombies_accepted += error is None
+        self.zombies += zombie
         self._record(call)
         for hook in self.hooks.on_resource:
             hook(call)

@@ -115,25 +115,24 @@ class Surroundings:
 
     def run_for(self, duration_ns: int) -> None:
         """Let so much time pass. Raises :class:`Violation`, or what a hook raised, with the last events as notes."""
-        self._run(lambda end_ns: self.agenda.run_to(end_ns), duration_ns)
+        self._run(duration_ns, None)
 
     def run_until(self, holds: Callable[[], object], *, within_ns: int = 30 * SECOND, what: str = "it") -> None:
         """Let time pass until ``holds()``, which is looked at after every event."""
-        reached: list[bool] = []
-        self._run(lambda end_ns: reached.append(self.agenda.run_until(holds, end_ns)), within_ns)
-        if not reached[0]:
+        if not self._run(within_ns, holds):
             raise self.violation(f"{what} did not come to hold within {within_ns / SECOND:g} s")
 
-    def _run(self, run: Callable[[int], None], duration_ns: int) -> None:
+    def _run(self, duration_ns: int, holds: Callable[[], object] | None) -> bool:
         before = self.agenda.last_order
         try:
-            run(self.agenda.now_ns + duration_ns)
+            held = self.agenda.run_to(self.agenda.now_ns + duration_ns, holds)
         except Exception as error:
             cause = self._failure or error
             raise self.violation(f"{type(cause).__name__}: {cause}") from cause
         events = self.agenda.last_order - before
         if events > RUNAWAY * max(1, duration_ns // (60 * SECOND)):
             raise self.violation(f"{events} events in {duration_ns / SECOND:g} s")
+        return held
 
     def later(self, delay_ns: int, action: Callable[..., object], *arguments: Any) -> None:
         """Do something after a while."""

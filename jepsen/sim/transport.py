@@ -56,10 +56,7 @@ class SimTransport:
         names = [name for name in addresses if name != self.name]
         gone = [name for name in self._links if name not in names]
         acquaintances.peers = names
-        if retired is not None:
-            acquaintances.retired = frozenset(retired)
-        else:
-            acquaintances.retired = (acquaintances.retired | set(gone)) - set(names)
+        acquaintances.retired = frozenset(retired or ())
         for name in gone:
             dialling.hang_up(self._links.pop(name), self)
         for name in names:

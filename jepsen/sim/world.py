@@ -13,6 +13,7 @@ from collections.abc import Callable
 from ...raft.core.configuration import Change, Configuration
 from ...raft.core.events import Role, Transition
 from ...raft.core.options import SECOND
+from ...raft.node.loop import RaftLoop
 from .clients import Client
 from .members import Question
 from .node import SimNode
@@ -40,25 +41,13 @@ class World(Processes):
         self._add_host(name, ())
         self.names.append(name)
 
-    def change_members(
-        self, *changes: Change, at: str = "", transition: Transition = Transition.AUTO, unchecked: bool = False
-    ) -> Question:
-        """Ask a node (else the leader) for a change of members; none ask for a joint configuration to be left."""
-        node = self._asked(at)
-        question = Question(self.now_ns, node.name)
-        self._ask(
-            node,
-            question,
-            lambda: node.loop.change_configuration(changes, question, transition=transition, unchecked=unchecked),
-        )
-        return question
+    def change_members(self, *changes: Change, at: str = "", transition: Transition = Transition.AUTO) -> Question:
+        """Request a membership change at a node, by default the leader. No changes: leave a joint configuration."""
+        return self._ask(at, lambda loop, sink: loop.change_configuration(changes, sink, transition=transition))
 
     def transfer(self, target: str = "", *, at: str = "") -> Question:
-        """Ask a node (else the leader) to hand its leadership to ``target``, or to whoever has the most of the log."""
-        node = self._asked(at)
-        question = Question(self.now_ns, node.name)
-        self._ask(node, question, lambda: node.loop.transfer_leadership(target, question))
-        return question
+        """Request a leadership transfer, by default from the leader to its most up-to-date follower."""
+        return self._ask(at, lambda loop, sink: loop.transfer_leadership(target, sink))
 
     def campaign(self, name: str) -> None:
         """Have a node begin an election now."""
@@ -70,15 +59,14 @@ class World(Processes):
         node = self.node(name)
         node.process.loop.call_soon(node.loop.step_down, "somebody asked for it")
 
-    def _asked(self, at: str) -> SimNode:
+    def _ask(self, at: str, ask: Callable[[RaftLoop, Question], None]) -> Question:
         node = self.node(at) if at else self.leader()
         if node is None:
-            raise AssertionError("nobody leads, and nobody was named to be asked")
-        return node
-
-    def _ask(self, node: SimNode, question: Question, ask: Callable[[], None]) -> None:
+            raise AssertionError("there is no leader to ask")
+        question = Question(self.now_ns)
         node.process.at_death(question.died)
-        node.process.loop.call_soon(ask)
+        node.process.loop.call_soon(ask, node.loop, question)
+        return question
 
     def start_all(self) -> None:
         """Start every node that does not run."""
@@ -93,16 +81,10 @@ class World(Processes):
 
     def elect(self, *, within_ns: int = 60 * SECOND) -> SimNode:
         """Run until there is a leader that has every resource's fence."""
-        found: list[SimNode] = []
-
-        def look() -> bool:
-            leader = self.leader()
-            if leader is not None and leader.active:
-                found.append(leader)
-            return bool(found)
-
-        self.run_until(look, within_ns=within_ns, what="an active leader")
-        return found[0]
+        self.run_until(lambda: (node := self.leader()) and node.active, within_ns=within_ns, what="an active leader")
+        leader = self.leader()
+        assert leader is not None
+        return leader
 
     def configuration(self) -> Configuration:
         """The committed one, as the newest leader that runs knows it, or whoever else knows most."""

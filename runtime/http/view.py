@@ -37,10 +37,10 @@ class ComposedView:
         leads = raft.role is Role.LEADER
         draining, low = self._node.service.draining, self._node.log_store.status().low
         found = {
-            "admitting": Check(not draining, "stopping" if draining else "takes work in"),
+            "admitting": Check(not draining, "stopping" if draining else "accepting work"),
             "leader": self._leader_check(),
             "applied": self._applied_check(),
-            "disk": Check(True, "little room, see storage.low_space" if low else "room"),
+            "disk": Check(True, "low on space, see storage.low_space" if low else "enough space"),
         }
         for name, each in status.items():
             state = str(each["activation"])
@@ -53,7 +53,7 @@ class ComposedView:
         raft = self._node.raft
         if raft.role is Role.LEADER:
             held = self._node.loop.holds_lease()
-            return Check(held, "leads" if held else "leads, and has not heard a quorum within its lease")
+            return Check(held, "leads" if held else "leads, but its lease has expired")
         return Check(bool(raft.leader), f"follows {raft.leader}" if raft.leader else "knows no leader")
 
     def _applied_check(self) -> Check:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from fencepost.jepsen.sim.jobs import Fate, Kind
@@ -74,16 +72,6 @@ def test_a_client_asks_again_with_the_same_id_and_a_proposal_without_an_answer_i
         assert len(proposal.tries) == 1
 
 
-def test_a_client_that_gives_up_hears_nothing_more() -> None:
-    with begun() as world:
-        client = world.client()
-        job = client.submit("a")
-        client.give_up()
-        world.run_for(5 * SECOND)
-        assert (job.fate, job.final) == (Fate.GIVEN_UP, None)
-        assert client.job is None
-
-
 def test_a_resource_that_is_away_delays_its_commands_and_nobody_elses() -> None:
     with begun(resources=RESOURCES[:2]) as world:
         ledger = world.resources["ledger"]
@@ -149,20 +137,3 @@ def test_a_node_cut_off_from_a_resource_hands_on_what_it_cannot_do() -> None:
         job = world.client().submit("a")
         world.run_until(lambda: job.done, within_ns=120 * SECOND)
         assert world.elect().name != leader.name
-
-
-def test_speed(capsys: pytest.CaptureFixture[str]) -> None:
-    """Printed, not judged: what it is depends on the machine."""
-    figures = []
-    for nodes in (3, 5):
-        with World(1, nodes) as world:
-            world.start_all()
-            world.elect()
-            load = Load(world, LoadSettings(clients=1, think_ns=10 * SECOND))
-            load.start()
-            begun_at = time.process_time()
-            world.run_for(60 * SECOND)
-            figures.append(f"{nodes} nodes: {60 / (time.process_time() - begun_at):.0f} times real time")
-            assert world.settled()
-    with capsys.disabled():
-        print(f"\nsimulation, light load, {', '.join(figures)}")

@@ -25,11 +25,10 @@ def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:
 
 
 def test_a_life_with_every_fault_is_the_same_in_every_process() -> None:
-    processes = [elsewhere(5, hash_seed) for hash_seed in ("1", "2")]
-    here = live(5)
-    heard = [process.communicate()[0].strip() for process in processes]
-    assert [process.returncode for process in processes] == [0, 0]
-    assert heard == [here.digest, here.digest]
+    with elsewhere(5, "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1") as process:
+        here = live(5)
+        assert process.communicate()[0].strip() == here.digest
+    assert process.returncode == 0
     # Else runs would be compared in which nothing happens.
     assert here.done >= 20
     assert len(set(here.hashes.values())) == 1

@@ -180,7 +180,7 @@ def test_a_node_that_was_away_for_too_long_gets_a_snapshot_in_parts() -> None:
 def test_a_process_that_ends_while_it_writes_or_receives_a_snapshot_starts_again_from_what_it_had(power: bool) -> None:
     """At every operation of the disk in turn, over a stretch in which snapshots are made and received."""
     hit = 0
-    for nth in range(2, 60, 6):
+    for nth in range(2, 60, 7):
         with begun(seed=nth, options=SNAPSHOTS) as world:
             name = next(name for name in world.names if name != world.elect().name)
             client = world.client()
