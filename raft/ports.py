@@ -301,8 +301,9 @@ class Resource(Protocol):
     or :class:`ResourceUnavailable` (nothing is known). Other exceptions count against the command that causes them
     (``effects.blame``).
 
-    Two members are optional. ``retry_horizon_ns``: how long failures are retried where no attempt limit is set.
+    Three members are optional. ``retry_horizon_ns``: how long failures are retried where no attempt limit is set.
     ``async revoke(token)``: called when the leader of ``token`` is deposed, to cancel what still runs under it.
+    ``no_modes``: two strings, why it is no :class:`ModalResource` and what to do instead.
     """
 
     name: str

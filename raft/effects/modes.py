@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from ..core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from ..core.token import token_json
@@ -19,37 +19,6 @@ __all__ = ["OFF", "FenceMode", "ModeCalls", "modal", "mode_json", "seen_json"]
 _log = get_logger(__name__)
 
 
-class _Reason(NamedTuple):
-    why: str
-    instead: str
-
-
-WHY_NOT = {
-    "redis": _Reason(
-        "a Redis server runs no code of ours when others write",
-        "give the resource's keys to one user: ACL SETUSER others ~... without them; fencepost's alone may write there",
-    ),
-    "s3": _Reason(
-        "an object that somebody else has put holds no fence and no counts: the next command finds it and stops there, "
-        "and nothing is left to count in",
-        "let the bucket's policy give s3:PutObject and s3:DeleteObject on the object to the role of the nodes alone",
-    ),
-    "file": _Reason(
-        "a file system tells nobody who writes",
-        "let the rights of the folder refuse every user but that of the nodes",
-    ),
-    "http": _Reason(
-        "what reaches an API beside this cluster is seen by the API alone",
-        "put `fencepost proxy` in front of it and set proxied = true",
-    ),
-    "python": _Reason(
-        "what its functions write to is not known here",
-        "have the functions hand their token and operation id on to a place that compares them",
-    ),
-}
-"""By kind: why writes without a token cannot be seen there, and what can be done."""
-
-
 def modal(resource: Resource) -> ModalResource | None:
     """The resource, if it has modes: some kinds have them only in some configurations."""
     if not isinstance(resource, ModalResource) or resource.mode_seen is None:
@@ -58,16 +27,8 @@ def modal(resource: Resource) -> ModalResource | None:
 
 
 def mode_json(report: ModeReport) -> dict[str, Any]:
-    return {
-        "mode": report.mode.value,
-        "since_ns": report.since_ns or None,
-        "observed_ns": report.observed_ns or None,
-        "unfenced": report.unfenced,
-        "would_reject": report.would_reject,
-        "last_unfenced_ns": report.last_unfenced_ns or None,
-        "guarded": report.guarded,
-        "unguarded": report.unguarded,
-    }
+    fields = {name: (value or None) if name.endswith("_ns") else value for name, value in report._asdict().items()}
+    return {**fields, "mode": report.mode.value}
 
 
 def seen_json(resource: Resource) -> dict[str, Any] | None:
@@ -113,10 +74,8 @@ class ModeCalls:
         name = str(parameters["resource"])
         found = modal(resource)
         if found is None:
-            known = WHY_NOT.get(resource.kind, _Reason("its kind does not say", "fencepost explain MODE_UNSUPPORTED"))
-            raise ModeUnsupported(
-                f"resource {name!r} is of kind {resource.kind} and has no mode: {known.why}", next_step=known.instead
-            )
+            why, fix = getattr(resource, "no_modes", ("it gives no reason", "fencepost explain MODE_UNSUPPORTED"))
+            raise ModeUnsupported(f"resource {name!r} is of kind {resource.kind} and has no mode: {why}", next_step=fix)
         wanted = str(parameters.get("mode") or "")
         quiet_ns = int(parameters.get("quiet_ns") or 0)
         authority = self._authority()

@@ -1,15 +1,13 @@
-"""What a ledger answers about one operation, and when it may be asked
-(docs/guarantees.md).
-
-That nothing is there says something only from behind a claim: what bears a lower token can then come no more.
-"""
+"""Whether an operation was applied. A missing record proves something only after a claim has barred older tokens."""
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from ...raft.core.token import FencingToken
-from ...raft.ports import Answered, Attempt, Found
+from ...raft.ports import Answered, Attempt, AttemptOutcome, Found
 from .ledger import StoredFence, check_fence, check_kept
-from .outcomes import Known
+from .outcomes import Known, doubt, replayed, waits
 
 UNTOLD = Answered(Found.UNKNOWN)
 NOTHING_FORGOTTEN = (0, 0)
@@ -43,3 +41,22 @@ def answer(
     # Indexes of two incarnations cannot be compared, and which ones its attempts were made in is not told.
     is_above = claimed.incarnation == FIRST_INCARNATION and attempt.index > forgotten[1]
     return Answered(Found.NOT_APPLIED) if is_above else UNTOLD
+
+
+class Lookup(NamedTuple):
+    """The answer of an effect's own query, at a target without a ledger."""
+
+    found: Found = Found.UNKNOWN
+    result: bytes = b""
+    error: str = ""
+    transient: bool = False
+
+
+def past_horizon(attempt: Attempt, lookup: Lookup) -> AttemptOutcome | None:
+    """The outcome of an attempt whose key may have expired. None if it was not applied and may be sent."""
+    if lookup.found is not Found.UNKNOWN:
+        return replayed(lookup.result) if lookup.found is Found.APPLIED else None
+    hours = attempt.age_ns / 3600e9
+    why = f"its first attempt was {hours:.1f} h ago, and the target may have forgotten its key (horizon)"
+    why += lookup.error and f"; the query failed: {lookup.error}"
+    return waits(why) if lookup.transient else doubt(why)

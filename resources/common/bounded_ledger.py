@@ -11,18 +11,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...raft.core.errors import FencepostError, WrongCluster
 from ...raft.core.token import FencingToken
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus
+from ...raft.ports import Answered, Attempt, AttemptOutcome
 from .asking import answer
+from .decisions import Decisions, Place
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence, check_release
-from .outcomes import BEHIND, Known, replay, superseded
+from .outcomes import Known
 
 CLAIMS_KEPT = 100
 REFUSALS_KEPT = 100
 
-Place = tuple[int, int]
-"""(incarnation, index): an index is comparable only within one incarnation."""
+Apply = Callable[[Attempt], AttemptOutcome]
+"""Applies one effect, and leaves no trace unless it succeeds."""
 
 
 class Record(NamedTuple):
@@ -83,6 +83,7 @@ class BoundedLedger:
         """``stored`` is what :meth:`to_builtins` gave. Raises :class:`msgspec.ValidationError` if it is not."""
         self._resource = resource
         self._kept = kept
+        self.changed = False
         self._stored = _Stored() if stored is None else msgspec.convert(stored, _Stored)
         self._lanes = {lane: _place(place) for lane, place in self._stored.lanes.items()}
         self._floor = _place(self._stored.floor)
@@ -106,10 +107,12 @@ class BoundedLedger:
         token = FencingToken(int(stored.incarnation), int(stored.term))
         return StoredFence(self._resource, stored.cluster, token, stored.holder)
 
-    def pass_fence(self, cluster: str, token: FencingToken, holder: str, now_ns: int) -> bool:
-        """Whether the fence rose. Raises what :func:`.ledger.check_fence` raises."""
-        if not check_fence(self._resource, self.fence, cluster, token, holder):
-            return False
+    def pass_fence(self, cluster: str, token: FencingToken, holder: str, now_ns: int) -> StoredFence | None:
+        """Check and raise the fence, and return it as it was. Raises :class:`FenceError`."""
+        before = self.fence
+        if not check_fence(self._resource, before, cluster, token, holder):
+            return before
+        self.changed = True
         stored = self._stored
         stored.cluster, stored.holder = cluster, holder
         stored.incarnation, stored.term = str(token.incarnation), str(token.term)
@@ -117,82 +120,49 @@ class BoundedLedger:
         surplus = max(0, len(stored.claims) - CLAIMS_KEPT)
         stored.claims_forgotten += surplus
         del stored.claims[:surplus]
-        return True
+        return before
 
     def release(self, cluster: str, token: FencingToken, holder: str, owner: str, now_ns: int) -> bool:
-        """Replace the ledger of ``owner`` with an empty one of ``cluster``; see :func:`..release.check_release`."""
+        """Replace the ledger of ``owner`` with an empty one of ``cluster``; see :func:`.ledger.check_release`."""
         if not check_release(self._resource, self.fence, cluster, owner):
             return False
         self._stored, self._lanes, self._floor, self._known = _Stored(), {}, (0, 0), {}
-        return self.pass_fence(cluster, token, holder, now_ns)
-
-    def refuse(
-        self, token: FencingToken, holder: str, attempts: Sequence[Attempt], error: FencepostError, now_ns: int
-    ) -> bool:
-        """Put a refusal on record; False where there is nothing to compare it with."""
-        fence = self.fence
-        if fence is None or isinstance(error, WrongCluster):
-            return False
-        stored = self._stored
-        stored.refusals.append(
-            _Refusal(
-                str(token.incarnation),
-                str(token.term),
-                holder,
-                stored.incarnation,
-                stored.term,
-                stored.holder,
-                [attempt.operation_id for attempt in attempts],
-                error.code,
-                str(now_ns),
-            )
-        )
-        del stored.refusals[:-REFUSALS_KEPT]
+        self.pass_fence(cluster, token, holder, now_ns)
         return True
+
+    def refuse(self, token: FencingToken, holder: str, operations: list[str], code: str, now_ns: int) -> list[Any]:
+        """Record a refusal and return its row, which is empty if there is no fence."""
+        if self.fence is None:
+            return []
+        stored = self._stored
+        row = [*map(str, token), holder, stored.incarnation, stored.term, stored.holder, operations, code, str(now_ns)]
+        stored.refusals = [*stored.refusals, _Refusal._make(row)][-REFUSALS_KEPT:]
+        self.changed = True
+        return row
 
     # -- operations ------------------------------------------------------------------------------------
 
     def execute(
-        self,
-        token: FencingToken,
-        holder: str,
-        attempts: Sequence[Attempt],
-        apply: Callable[[Attempt], AttemptOutcome],
-        now_ns: int,
+        self, token: FencingToken, holder: str, attempts: Sequence[Attempt], apply: Apply, now_ns: int
     ) -> list[AttemptOutcome]:
-        """Dedupe, apply and record, one attempt after the other. ``apply`` leaves no trace unless it SUCCEEDED."""
-        outcomes: list[AttemptOutcome] = []
-        blocked: set[str] = set()
-        for attempt in attempts:
-            if attempt.lane and attempt.lane in blocked:
-                outcomes.append(BEHIND)
-                continue
-            outcome = self._known_already(token, attempt)
-            if outcome is None:
-                outcome = apply(attempt)
-                if outcome.status is AttemptStatus.SUCCEEDED:
-                    self._record(token, holder, attempt, outcome.result, now_ns)
-            if attempt.lane and outcome.status is not AttemptStatus.SUCCEEDED:
-                blocked.add(attempt.lane)
-            outcomes.append(outcome)
+        """Deduplicate, apply and record the attempts in order."""
+        batch = Decisions(attempts, token.incarnation)
+        batch.known, batch.reached, batch.floor = self._known_of(attempts), self._lanes, self._floor
+        for position, attempt in enumerate(attempts):
+            if batch.is_due(position):
+                batch.decide(position, apply(attempt))
+        for attempt, result in batch.applied:
+            self._record(token, holder, attempt, result, now_ns)
         self._forget()
-        return outcomes
+        return batch.outcomes
 
-    def _known_already(self, token: FencingToken, attempt: Attempt) -> AttemptOutcome | None:
-        known = self._known.get(attempt.operation_id)
-        if known is not None:
-            return replay(attempt, Known(known.digest, known.result))
-        here = (token.incarnation, attempt.index)
-        if here <= self._floor:
-            return _forgotten(attempt, self._floor[1])
-        reached = self._lanes.get(attempt.lane) if attempt.lane else None
-        # Above the floor every operation that was applied is known, so this one was not.
-        return superseded(attempt, reached[1]) if reached is not None and here <= reached else None
+    def _known_of(self, attempts: Sequence[Attempt]) -> dict[str, Known]:
+        records = (self._known.get(attempt.operation_id) for attempt in attempts)
+        return {each.operation_id: Known(each.digest, each.result) for each in records if each}
 
     def find(self, attempt: Attempt, claimed: FencingToken) -> Answered:
         """Whether it was applied, asked by a leader that has claimed ``claimed``, where the fence still stands."""
-        known = self._known.get(attempt.operation_id)
-        return answer(attempt, None if known is None else Known(known.digest, known.result), claimed, self._floor)
+        return answer(attempt, self._known_of([attempt]).get(attempt.operation_id), claimed, self._floor)
 
     def _record(self, token: FencingToken, holder: str, attempt: Attempt, result: bytes, now_ns: int) -> None:
         self._stored.accepted += 1
@@ -210,8 +180,7 @@ class BoundedLedger:
             result,
             str(now_ns),
         )
-        if attempt.lane:
-            self._lanes[attempt.lane] = (token.incarnation, attempt.index)
+        self.changed = True
 
     def _forget(self) -> None:
         """Give up the operations of the lowest places, and remember below what nothing can be told any more."""
@@ -239,20 +208,7 @@ class BoundedLedger:
                 for place, each in enumerate(stored.claims, stored.claims_forgotten + 1)
             ],
             operations=sorted(self._accepted(each) for each in self._known.values()),
-            refusals=[
-                Refusal(
-                    place,
-                    self._resource,
-                    int(each.refused_ns),
-                    _token(each),
-                    each.holder,
-                    FencingToken(int(each.stored_incarnation), int(each.stored_term)),
-                    each.stored_holder,
-                    each.operations,
-                    each.reason,
-                )
-                for place, each in enumerate(stored.refusals, 1)
-            ],
+            refusals=read_refusals(self._resource, stored.refusals),
         )
 
     def _accepted(self, record: Record) -> AcceptedOperation:
@@ -272,12 +228,22 @@ class BoundedLedger:
         )
 
 
-def _forgotten(attempt: Attempt, index: int) -> AttemptOutcome:
-    why = (
-        f"OPERATION_FORGOTTEN: what is kept of operations reaches back to index {index}, and this is {attempt.index}: "
-        "it was applied, or it was passed over"
-    )
-    return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False)
+def read_refusals(resource: str, rows: Sequence[Sequence[Any]]) -> list[Refusal]:
+    """The refusals in rows that :meth:`BoundedLedger.refuse` made."""
+    return [
+        Refusal(
+            sequence,
+            resource,
+            int(row.refused_ns),
+            _token(row),
+            row.holder,
+            FencingToken(int(row.stored_incarnation), int(row.stored_term)),
+            row.stored_holder,
+            row.operations,
+            row.reason,
+        )
+        for sequence, row in enumerate(map(_Refusal._make, rows), 1)
+    ]
 
 
 def _place(stored: tuple[str, str]) -> Place:

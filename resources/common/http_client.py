@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ...raft.core.errors import ConfigurationError
+from .errors import library
 
 if TYPE_CHECKING:
     import httpx
@@ -34,10 +34,6 @@ class InvalidRequest(NotSent):
 
 class NoAnswer(Exception):
     """The request was sent, or a part of it, and no whole answer came."""
-
-
-class TooLarge(NoAnswer):
-    """The answer is larger than its bound. The rest was not read."""
 
 
 def charset_of(content_type: str) -> str:
@@ -86,13 +82,7 @@ class HttpClient:
 
     def open(self) -> None:
         """Raises :class:`ConfigurationError` where the library is missing."""
-        try:
-            import httpx
-        except ImportError as error:
-            raise ConfigurationError(
-                f"resource {self._name!r} is of kind {self._kind}, and the httpx library is not installed",
-                next_step=f"pip install '/path/to/fencepost[{self._kind}]'",
-            ) from error
+        httpx = library(self._name, self._kind, "httpx")
         self._transport = self._transport or httpx.AsyncHTTPTransport(
             # Reading the system's authorities takes its time, and without TLS nobody asks for them.
             verify=ssl.create_default_context() if self._tls else False,
@@ -108,10 +98,9 @@ class HttpClient:
     async def request(
         self, method: str, url: str, *, headers: Mapping[str, str], content: bytes | None = None, whole: bool = True
     ) -> Reply:
-        """One request and its answer, within the bounds of time and size.
+        """Send one request. A body over the limit is an error with ``whole``, and is truncated without.
 
-        Raises :class:`NotSent` or :class:`NoAnswer`; :class:`TooLarge` only if ``whole`` is asked for, else the answer
-        is cut.
+        Raises :class:`NotSent` or :class:`NoAnswer`.
         """
         import httpx
 
@@ -138,7 +127,7 @@ class HttpClient:
             body += part
             if len(body) > self._body_bytes_max:
                 if whole:
-                    raise TooLarge(f"the answer is larger than {self._body_bytes_max} bytes")
+                    raise NoAnswer(f"the answer is larger than {self._body_bytes_max} bytes")
                 return bytes(body[: self._body_bytes_max])
         return bytes(body)
 

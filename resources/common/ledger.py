@@ -10,7 +10,10 @@ from typing import NamedTuple
 
 from ...raft.core.errors import DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
+from ...raft.logs import get_logger
 from ...raft.ports import StoredFence as StoredFence
+
+_log = get_logger(__name__)
 
 
 class ClaimRecord(NamedTuple):
@@ -131,3 +134,7 @@ def check_release(resource: str, stored: StoredFence | None, cluster: str, owner
             next_step=f"check that cluster {stored.cluster!r} is deleted, then: fencepost resource release {resource}",
         )
     return True
+
+
+def log_refusal(resource: str, code: str, token: FencingToken, operations: int) -> None:
+    _log.warning("refused at the fence", resource=resource, code=code, token=str(token), operations=operations)

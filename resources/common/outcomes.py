@@ -35,6 +35,18 @@ def again(error: Exception | str) -> AttemptOutcome:
     return AttemptOutcome(AttemptStatus.RETRY, b"", str(error), False)
 
 
+def replayed(result: bytes) -> AttemptOutcome:
+    return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", True)
+
+
+def unknown(why: str) -> AttemptOutcome:
+    return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False)
+
+
+def doubt(why: str) -> AttemptOutcome:
+    return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False)
+
+
 def waits(why: str) -> AttemptOutcome:
     return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
 
@@ -46,20 +58,9 @@ def unknown_effect(attempt: Attempt) -> AttemptOutcome:
 def replay(attempt: Attempt, known: Known) -> AttemptOutcome:
     if known.digest != attempt.digest:
         return failed(f"OPERATION_ID_REUSED: {attempt.operation_id!r} was applied with another payload, effect or lane")
-    return AttemptOutcome(AttemptStatus.SUCCEEDED, known.result, "", True)
+    return replayed(known.result)
 
 
 def superseded(attempt: Attempt, index: int) -> AttemptOutcome:
     """A lane never goes back: this attempt hung while its lane was let go on without it."""
     return failed(f"LANE_SUPERSEDED: lane {attempt.lane!r} has moved on to index {index}, past {attempt.index}")
-
-
-def duplicate_or_superseded(attempt: Attempt, index: int) -> AttemptOutcome:
-    """The lane has moved on so far that its record no longer tells which of the two this is, whoever asks."""
-    return AttemptOutcome(
-        AttemptStatus.DOUBT,
-        b"",
-        f"LANE_FORGOTTEN: lane {attempt.lane!r} has moved on to index {index}, and what it holds no longer reaches "
-        f"back to {attempt.index}: it was applied, or it was passed over",
-        False,
-    )

@@ -6,6 +6,7 @@ import re
 from urllib.parse import urlsplit
 
 from ...raft.core.errors import ConfigurationError
+from .errors import misconfigured
 
 MALFORMED = (
     "is malformed: check host and port, and percent-encode special characters in the user and password "
@@ -31,7 +32,13 @@ def is_malformed(url: str) -> bool:
 
 def malformed(resource: str, where: str = "its url") -> ConfigurationError:
     """The error for a malformed URL. It quotes no part of it."""
-    return ConfigurationError(
-        f"resource {resource!r}: {where} {MALFORMED}",
-        next_step="write it as scheme://user:password@host:port/database",
-    )
+    return misconfigured(resource, f"{where} {MALFORMED}", "write it as scheme://user:password@host:port/database")
+
+
+def place_of(url: str) -> str:
+    """Host, port and database: the part of a URL that may be shown."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return "the server"
+    return parts.netloc.rpartition("@")[2] + parts.path or "the server"

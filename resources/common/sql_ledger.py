@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Iterator, Sequence
+from typing import Any
 
-from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
+from ...raft.core.errors import (
+    ConfigurationError,
+    FenceError,
+    Outcome,
+    ResourceUnavailable,
+    StorageFormatUnknown,
+    WrongCluster,
+)
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
-from .asking import still_holds
-from .ledger import StoredFence, check_kept
-from .outcomes import BEHIND, waits
+from .decisions import Decisions
+from .errors import misconfigured
+from .ledger import StoredFence, log_refusal
+from .outcomes import BEHIND, unknown, waits
 
 _log = get_logger(__name__)
 
@@ -63,58 +73,8 @@ class OneByOne:
                 raise
             # Earlier attempts are committed and must be reported. The next batch gets the error.
             if error.outcome is Outcome.UNKNOWN:
-                self.outcomes.append(AttemptOutcome(AttemptStatus.UNKNOWN, b"", error.message, False))
+                self.outcomes.append(unknown(error.message))
             self.outcomes += [waits(error.message)] * (len(self._attempts) - len(self.outcomes))
-
-
-class Claim:
-    """What this process has committed to a ledger. A ledger that holds less was restored from an older copy.
-
-    The token reveals a copy from an earlier term. The sequence number of the newest operation, which is never pruned,
-    reveals one from the same term.
-    """
-
-    def __init__(self, resource: str, cluster: str) -> None:
-        self._resource = resource
-        self._cluster = cluster
-        self._holder = ""
-        self._restored: ResourceUnavailable | None = None
-        self.token: FencingToken | None = None
-        self.newest = 0
-        self.pruned = 0
-        """The sequence number up to which nothing is left to prune."""
-
-    def made(self, token: FencingToken, holder: str, newest: int) -> None:
-        self.token, self._holder, self.newest = token, holder, newest
-        self.pruned, self._restored = 0, None
-
-    def check(self, stored: StoredFence | None, newest: int, *, claiming: bool = False) -> None:
-        """Log a restore, and raise :class:`ResourceUnavailable` for it until the ledger is claimed again."""
-        if stored is not None and stored.cluster != self._cluster:
-            return
-        try:
-            check_kept(self._resource, stored, self.token)
-            self._check_newest(newest)
-        except ResourceUnavailable as error:
-            if self._restored is None:
-                _log.error("ledger was restored", resource=self._resource, reason=error.message)
-            self._restored = error
-        if self._restored is not None and not claiming:
-            raise self._restored.with_traceback(None)
-
-    def _check_newest(self, newest: int) -> None:
-        if newest < self.newest:
-            raise ResourceUnavailable(
-                f"resource {self._resource!r} ends at operation {newest}, and had accepted operation {self.newest}: "
-                "it was put back to an earlier state",
-                next_step="it is claimed again at the next command; effects since the copy are not executed again",
-                outcome=Outcome.RETRY,
-            )
-
-    def held(self, stored: StoredFence | None, newest: int) -> FencingToken | None:
-        """The claimed token, if any. Raises if the fence has moved or the ledger was restored."""
-        self.check(stored, newest)
-        return self.token if still_holds(self._resource, stored, self._cluster, self.token, self._holder) else None
 
 
 @contextlib.contextmanager
@@ -123,12 +83,50 @@ def refusable(resource: str, token: FencingToken, operations: int) -> Iterator[l
     refusal: list[FenceError] = []
     try:
         yield refusal
-    except (ResourceUnavailable, BatchRefused):
+    except (ResourceUnavailable, BatchRefused) as error:
         if not refusal:
             raise
+        _log.warning("refusal could not be recorded", resource=resource, error=str(error))
     if refusal:
-        (error,) = refusal
-        _log.warning(
-            "refused at the fence", resource=resource, code=error.code, token=str(token), operations=operations
+        log_refusal(resource, refusal[0].code, token, operations)
+        raise refusal[0]
+
+
+def fence_in(resource: str, row: Any) -> tuple[StoredFence | None, int]:
+    """The fence and the newest operation's sequence number, from a row that starts with them."""
+    return (None, 0) if row is None else (StoredFence(resource, row[0], FencingToken(row[1], row[2]), row[3]), row[4])
+
+
+def operation_rows(batch: Decisions) -> list[tuple[Any, ...]]:
+    """The columns that differ between the applied operations of a batch."""
+    return [
+        (each.operation_id, each.digest, each.effect, each.lane, each.index, each.number, result)
+        for each, result in batch.applied
+    ]
+
+
+def refusal_row(
+    stored: StoredFence | None, token: FencingToken, holder: str, attempts: Sequence[Attempt], error: FenceError
+) -> tuple[Any, ...]:
+    """The columns of a refusal after its resource and time. Empty if the ledger belongs to another cluster."""
+    if stored is None or isinstance(error, WrongCluster):
+        return ()
+    operations = json.dumps([attempt.operation_id for attempt in attempts])
+    return *token, holder, *stored.token, stored.holder, operations, error.code
+
+
+def check_format(resource: str, place: object, found: int | None, known: int) -> None:
+    if found is not None and found > known:
+        raise StorageFormatUnknown(
+            f"resource {resource!r}: {place} has tables of format {found}; this version knows {known}",
+            next_step="install the version that wrote it",
         )
-        raise error
+
+
+def schema_error(resource: str, error: Exception, *, by_guard: bool) -> ConfigurationError:
+    where = f"schema under [resources.{resource}]"
+    if by_guard:
+        why = "its schema writes rows without a token, and its fence is enforced"
+        return misconfigured(resource, why, f"remove the statements that write rows from {where}")
+    fix = f"correct {where}; it runs at every connection, so it must be repeatable (CREATE TABLE IF NOT EXISTS)"
+    return misconfigured(resource, f"its schema fails: {error}", fix)

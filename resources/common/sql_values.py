@@ -10,29 +10,17 @@ from typing import Any
 
 import msgspec
 
-from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ...raft.values import InvalidValue, NotJson, as_decimal, parse, shown
 from .outcomes import RESULT_BYTES_MAX
+from .payload_template import NotBindable
 
 _BUILT_IN = {"operation_id": "operation_id", "lane": "lane", "log_index": "index", "payload": "payload"}
 """Parameters of every statement, and the attempt's field for each. They take precedence over keys of the payload."""
 
 
-class NotBindable(Exception):
-    """The payload does not fit the statement, or the result cannot be kept. The command fails."""
-
-
 def misfit(name: str, value: Any, why: str) -> NotBindable:
     return NotBindable(f"{name!r} is {shown(value)}, {why}")
-
-
-def unusable(resource: str, effect: str, sql: str, why: object) -> ConfigurationError:
-    return ConfigurationError(
-        f"resource {resource!r}, effect {effect!r}: the SQL is not usable: {why}",
-        tried=(sql.strip(),),
-        next_step=f"correct sql under [resources.{resource}.effects.{effect}]",
-    )
 
 
 def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, Any], Any]) -> dict[str, Any]:

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
+from ..common.errors import unusable
 from ..common.payload_escaping import document, file_name
 from ..common.payload_template import NotBindable, Template, Values
 from .calls import Calls
@@ -49,10 +49,7 @@ class Step:
             if words[1].startswith("/") or ".." in words[1].split("/"):
                 raise ValueError(f"{words[1]!r} leads out of the folder")
         except ValueError as error:
-            raise ConfigurationError(
-                f"resource {resource!r}, effect {effect!r}: the steps are not usable: {error}",
-                next_step=f"correct steps under [resources.{resource}.effects.{effect}]",
-            ) from error
+            raise unusable(resource, effect, "steps are", error) from error
 
     def bind(self, values: Values) -> tuple[str, bytes]:
         """Path and content. Raises :class:`NotBindable`."""

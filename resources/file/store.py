@@ -102,10 +102,8 @@ class FileStore:
 
     # -- one step ------------------------------------------------------------------------------------
 
-    def change(
-        self, token: FencingToken, holder: str, decide: Callable[[State, Plan], tuple[bool, T]], owner: str = ""
-    ) -> T:
-        """Let ``decide`` change the state and plan effects, and commit both if it says so.
+    def change(self, token: FencingToken, holder: str, decide: Callable[[State, Plan], T], owner: str = "") -> T:
+        """Let ``decide`` change the state and plan effects, and commit both if the ledger has changed.
 
         ``owner`` is another cluster whose ledger is being released: its epochs are revoked whatever their tokens.
         Raises what ``decide`` raises, :class:`FenceError`, :class:`ResourceUnavailable` and OSError.
@@ -124,15 +122,15 @@ class FileStore:
             outcome=Outcome.RETRY,
         )
 
-    def _change(self, epoch: Epoch, decide: Callable[[State, Plan], tuple[bool, T]], fresh: bool) -> T:
+    def _change(self, epoch: Epoch, decide: Callable[[State, Plan], T], fresh: bool) -> T:
         state = self.load()
         if state.revision != self._completed:
             self._complete(state)
         if fresh:
             self._clean_up(epoch, state)
         plan = Plan(self._calls, self._root, os.stat(self._root).st_dev, state.lines)
-        changed, answer = decide(state, plan)
-        if changed:
+        answer = decide(state, plan)
+        if state.ledger.changed:
             self._commit(epoch, state, plan)
             self._complete(state)
         else:
@@ -297,7 +295,7 @@ class FileStore:
         with contextlib.suppress(OSError):
             if os.path.exists(path) and os.stat(path).st_size > REFUSALS_BYTES_MAX:
                 self._calls.rename(path, path + ".before")
-            self._calls.append(path, json.dumps(row).encode() + b"\n")
+            self._calls.append(path, json.dumps([row[-1], *row[:-1]]).encode() + b"\n")  # The time comes first.
 
     def forget_refusals(self) -> None:
         for name in ("refusals", "refusals.before"):
@@ -306,6 +304,7 @@ class FileStore:
 
     def refusals(self) -> list[list[object]]:
         try:
-            return [json.loads(line) for line in self._calls.read(self._at("refusals")).splitlines()]
+            rows = map(json.loads, self._calls.read(self._at("refusals")).splitlines())
+            return [[*rest, time] for time, *rest in rows]
         except FileNotFoundError:
             return []

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import ClassVar
+from collections.abc import Callable, Mapping
 from urllib.parse import urljoin
 
-import msgspec
-
-from ...raft.core.errors import ConfigurationError, ModeRefused, Outcome, ResourceUnavailable
+from ...raft.core.errors import ModeRefused
 from ...raft.core.token import FencingToken
 from ...raft.ports import (
     OFF,
@@ -30,12 +27,14 @@ from ...raft.ports import (
     ModeReport,
 )
 from ...raft.values import parse
+from ..common.adapter import LocalFenceAdapter
+from ..common.asking import Lookup, past_horizon
+from ..common.errors import misconfigured, unavailable
 from ..common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from ..common.http_secrets import Secrets, origin
-from ..common.ledger import StoredFence, check_fence
 from ..common.modes import check_step
-from ..common.outcomes import failed, unknown_effect, waits
-from ..common.payload_template import NotBindable
+from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
+from ..common.payload_template import NotBindable, Values
 from .answer import CONFLICTS, StoredErrors, is_busy, outcome_of
 from .effect import HttpEffect, RequestTemplate, key_of
 from .proxied import ProxyLink, fence_headers
@@ -45,7 +44,7 @@ __all__ = ["HttpEffect", "HttpResource"]
 _HOUR_NS = 3_600_000_000_000
 
 
-class HttpResource:
+class HttpResource(LocalFenceAdapter):
     """A resource of kind ``http`` (``raft.ports.Resource``).
 
     ``url`` is what every path is added to. ``authorization`` is the whole value of that header. ``horizon_ns`` must
@@ -56,9 +55,12 @@ class HttpResource:
     (``proxied``): then they are made there, durably, and what it can enforce is known once it was claimed.
     """
 
-    kind: ClassVar[str] = "http"
-    dedupes_by_place: ClassVar[bool] = False
-    refusal_tells: ClassVar[bool] = False  # 429 is said at the door, by whoever has not looked what was done before.
+    kind = "http"
+    absence_is_final = False  # Not even a proxy can stop a request that it has already forwarded.
+    no_modes = (
+        "only the API sees other programs' requests",
+        "put `fencepost proxy` in front of it and set proxied = true",
+    )
 
     def __init__(
         self,
@@ -82,15 +84,11 @@ class HttpResource:
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         if not authorization.isascii() or not authorization.isprintable():
-            raise ConfigurationError(f"resource {name!r}: its authorization holds characters that no header may hold")
+            raise misconfigured(name, "its authorization holds characters that no header may hold")
         if conflict not in CONFLICTS:
-            raise ConfigurationError(f"resource {name!r}: conflict must be one of {', '.join(CONFLICTS)}")
-        self.name = name
-        self.effects = frozenset(effects)
-        self.batch_limit = 1  # A slow one holds up nothing but its lane.
-        self.concurrency = concurrency
+            raise misconfigured(name, f"conflict must be one of {', '.join(CONFLICTS)}")
+        super().__init__(name, effects, cluster_id, concurrency)
         self._url = url.rstrip("/")
-        self._cluster_id = cluster_id
         self._templates = {effect: RequestTemplate(name, effect, each) for effect, each in effects.items()}
         self._authorization = {authorization_header: authorization} if authorization else {}
         self._key_header = key_header
@@ -111,7 +109,6 @@ class HttpResource:
         )
         self._proxy = ProxyLink(name, url, self._client) if proxied else None
         self._time_ns = time_ns
-        self._fence: StoredFence | None = None
 
     @property
     def guarantee(self) -> Guarantee:
@@ -131,22 +128,12 @@ class HttpResource:
         """What is under way is cut off: it may have been applied. Safe to call twice."""
         await self._client.close()
 
-    async def fence(self) -> Fence | None:
-        return None if self._fence is None else Fence(self._fence.token, self._fence.holder)
-
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        before = await self.fence()
-        self._pass_fence(token, holder)
+        before = await super().claim(token, holder)
         if self._proxy is not None:
             headers = {**self._authorization, **fence_headers(self._cluster_id, token, holder)}
             return await self._proxy.claim(headers)
         return before
-
-    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        if len(attempts) > self.batch_limit:
-            raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
-        self._pass_fence(token, holder)
-        return [await self._attempt(token, holder, attempt) for attempt in attempts]
 
     # -- modes (``effects.modes.ModalResource``) -----------------------------------------------------
 
@@ -169,27 +156,6 @@ class HttpResource:
             )
         return report
 
-    # -- the rest of the port ------------------------------------------------------------------------
-
-    @property
-    def absence_is_final(self) -> bool:
-        """Never: a proxy bars what comes to it from below the claim, and not what it has already sent on."""
-        return False
-
-    async def query(self, attempt: Attempt) -> Answered:
-        """What the API says of an operation that was left in doubt (``effects.doubts``)."""
-        template = self._templates.get(attempt.effect)
-        if template is None or not template.can_ask:
-            return Answered(Found.UNKNOWN)
-        answer = await self._ask(template, attempt)
-        if answer.applied is None:
-            return Answered(Found.UNKNOWN)
-        return Answered(Found.APPLIED, answer.result) if answer.applied else Answered(Found.NOT_APPLIED)
-
-    def _pass_fence(self, token: FencingToken, holder: str) -> None:
-        if check_fence(self.name, self._fence, self._cluster_id, token, holder):
-            self._fence = StoredFence(self.name, self._cluster_id, token, holder)
-
     # -- one attempt -----------------------------------------------------------------------------------
 
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
@@ -199,12 +165,10 @@ class HttpResource:
         try:
             request = template.bind(attempt)
             key = key_of(attempt.operation_id, quotes=self._key_quotes)
-            if attempt.age_ns > self.retry_horizon_ns:
-                known = await self._too_old(template, attempt)
-                if known is not None:
-                    return known
         except NotBindable as reason:
             return failed(reason)
+        if attempt.age_ns > self.retry_horizon_ns and (known := past_horizon(attempt, await self._ask(attempt))):
+            return known
         headers = {
             **self._authorization,
             self._key_header: key,
@@ -218,14 +182,12 @@ class HttpResource:
             return failed(error)
         except NotSent as error:
             # Of the endpoint and not of this command: the others are not to find it out one by one (S53).
-            raise ResourceUnavailable(
-                f"resource {self.name!r}: {origin(self._url)} cannot be reached: {error}",
-                next_step="nothing: it is tried again",
-                outcome=Outcome.RETRY,
+            raise unavailable(
+                self.name, f"{origin(self._url)} cannot be reached: {error}", "nothing: it is tried again"
             ) from error
         except NoAnswer as error:
-            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", f"no answer: {self._secrets.hide(str(error))}", False)
-        return await self._judged(template, attempt, reply)
+            return unknown(f"no answer: {self._secrets.hide(str(error))}")
+        return await self._judged(attempt, reply)
 
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> Reply:
         """Follows only a redirect that adds or drops a trailing slash: any other may end at a login page's 200."""
@@ -239,71 +201,44 @@ class HttpResource:
                     return await self._client.request(method, twin, headers=headers, content=body, whole=False)
         return reply
 
-    async def _judged(self, template: RequestTemplate, attempt: Attempt, reply: Reply) -> AttemptOutcome:
-        said = None if self._proxy is None else self._proxy.outcome(reply)
-        if said is not None:
-            return await self._settled_by_asking(template, attempt, said)
+    async def _judged(self, attempt: Attempt, reply: Reply) -> AttemptOutcome:
+        if self._proxy is not None and (outcome := self._proxy.outcome(reply)):
+            # The proxy never resends a request that is in doubt, so only the API can decide it.
+            lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()
+            return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
         outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
         if not self._stored.is_stored(attempt.operation_id, reply) or outcome.status is not AttemptStatus.UNKNOWN:
             return outcome
         why = f"the API keeps this answer under the key: {outcome.error}"
-        if template.can_ask:
-            answer = await self._ask(template, attempt)
-            if answer.applied:
-                return AttemptOutcome(AttemptStatus.SUCCEEDED, answer.result, "", True)
-            if answer.applied is False:
-                return failed(f"{why}, and says that it was not applied", replayed=True)
-        return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False)
-
-    async def _settled_by_asking(
-        self, template: RequestTemplate, attempt: Attempt, said: AttemptOutcome
-    ) -> AttemptOutcome:
-        """The proxy will never send it again: if the API can be asked, that decides."""
-        if said.status is not AttemptStatus.DOUBT or not template.can_ask:
-            return said
-        answer = await self._ask(template, attempt)
-        return AttemptOutcome(AttemptStatus.SUCCEEDED, answer.result, "", True) if answer.applied else said
-
-    async def _too_old(self, template: RequestTemplate, attempt: Attempt) -> AttemptOutcome | None:
-        """What becomes of an attempt past the horizon; None where it may be made: it certainly was not before."""
-        hours = attempt.age_ns / _HOUR_NS
-        why = f"its first attempt was {hours:.1f} h ago, and the API may have forgotten its key (horizon)"
-        if not template.can_ask:
-            return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False)
-        answer = await self._ask(template, attempt)
-        if answer.applied is None:
-            if answer.later:
-                return waits(f"{why}; it cannot be asked: {answer.why}")
-            return AttemptOutcome(AttemptStatus.DOUBT, b"", f"{why}; asked, it says: {answer.why}", False)
-        return AttemptOutcome(AttemptStatus.SUCCEEDED, answer.result, "", True) if answer.applied else None
+        lookup = await self._ask(attempt)
+        if lookup.found is Found.NOT_APPLIED:
+            return failed(f"{why}, and says that it was not applied", replayed=True)
+        return replayed(lookup.result) if lookup.found is Found.APPLIED else doubt(why)
 
     # -- the query -------------------------------------------------------------------------------------
 
-    async def _ask(self, template: RequestTemplate, attempt: Attempt) -> _Answer:
-        """Whether the operation was applied."""
+    async def query(self, attempt: Attempt) -> Answered:
+        lookup = await self._ask(attempt)
+        return Answered(lookup.found, lookup.result)
+
+    async def _ask(self, attempt: Attempt) -> Lookup:
+        template = self._templates.get(attempt.effect)
+        if template is None or template.query is None:
+            return Lookup()
         try:
-            reply = await self._send("GET", self._url + template.question(attempt), self._authorization)
+            reply = await self._send("GET", self._url + template.query.fill(Values(attempt)), self._authorization)
         except (NotBindable, InvalidRequest) as error:
-            return _Answer(None, b"", str(error), False)
+            return Lookup(error=str(error))
         except (NotSent, NoAnswer) as error:
-            return _Answer(None, b"", self._secrets.hide(str(error)), True)
+            return Lookup(error=self._secrets.hide(str(error)), transient=True)
         if reply.status in (404, 410):
-            return _Answer(False, b"", "", False)
+            return Lookup(Found.NOT_APPLIED)
         outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets)
         if outcome.status is not AttemptStatus.SUCCEEDED:
-            later = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
-            return _Answer(None, b"", outcome.error, later)
+            transient = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
+            return Lookup(error=outcome.error, transient=transient)
         body = parse(outcome.result)["body"]
-        said = body.get("applied", True) if isinstance(body, dict) else True
-        if said is True or said is False:
-            return _Answer(said, outcome.result if said else b"", "", False)
-        return _Answer(None, b"", f"applied is {str(said)[:60]!r}", False)
-
-
-class _Answer(msgspec.Struct, frozen=True):
-    applied: bool | None
-    """None where the API does not know, or could not be asked."""
-    result: bytes
-    why: str
-    later: bool
-    """Whether it may be asked again."""
+        applied = body.get("applied", True) if isinstance(body, dict) else True
+        if not isinstance(applied, bool):
+            return Lookup(error=f"applied is {str(applied)[:60]!r}")
+        return Lookup(Found.APPLIED, outcome.result) if applied else Lookup(Found.NOT_APPLIED)

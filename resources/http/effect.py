@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
+from ..common.errors import unusable
 from ..common.http_client import charset_of
 from ..common.payload_escaping import document, url
 from ..common.payload_template import NotBindable, Template, Values
@@ -42,20 +42,14 @@ class RequestTemplate:
         self.content_type = definition.content_type
         # The payload by itself is sent byte for byte.
         self._charset = "" if definition.body in ("", "{payload}") else charset_of(self.content_type)
-        where = f"resource {resource!r}, effect {effect!r}"
-        fix = f"correct it under [resources.{resource}.effects.{effect}]"
-        if self.method not in METHODS:
-            raise ConfigurationError(f"{where}: method {self.method!r} is none of {', '.join(METHODS)}", next_step=fix)
         try:
+            if self.method not in METHODS:
+                raise ValueError(f"method {self.method!r} is none of {', '.join(METHODS)}")
             self._path = _PathTemplate(definition.path)
-            self._query = _PathTemplate(definition.query) if definition.query else None
+            self.query = _PathTemplate(definition.query) if definition.query else None
             self._body = Template(definition.body or "{payload}", document(self.content_type))
         except ValueError as error:
-            raise ConfigurationError(f"{where}: the request is not usable: {error}", next_step=fix) from error
-
-    @property
-    def can_ask(self) -> bool:
-        return self._query is not None
+            raise unusable(resource, effect, "request is", error) from error
 
     def bind(self, attempt: Attempt) -> Request:
         """Raises :class:`NotBindable`."""
@@ -69,12 +63,6 @@ class RequestTemplate:
             except (LookupError, UnicodeDecodeError):
                 pass  # An unknown character set, or a payload that its submitter has encoded already.
         return Request(self._path.fill(values), body)
-
-    def question(self, attempt: Attempt) -> str:
-        """The path to ask. Raises :class:`NotBindable`."""
-        if self._query is None:
-            raise AssertionError("asked without a query")
-        return self._query.fill(Values(attempt))
 
 
 class _PathTemplate(Template):

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ...raft.core.errors import DuplicateGeneration, FenceError, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
+from ...raft.core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
 from ...raft.ports import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
 from ...raft.values import json_or_text
+from ..common.errors import unavailable
 from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply
 from ..common.http_secrets import origin
-from ..common.outcomes import failed
+from ..common.outcomes import doubt, failed, unknown
 
 PROXY_HEADER = "X-Fencepost-Proxy"
 """On every answer that is the proxy's own, and on none of the API's."""
@@ -39,8 +40,7 @@ class ProxyLink:
 
     def __init__(self, name: str, url: str, client: HttpClient) -> None:
         self._name = name
-        self._claim_url = f"{origin(url)}/.fencepost/claim"
-        self._status_url = f"{origin(url)}/.fencepost/status"
+        self._url = f"{origin(url)}/.fencepost/"
         self._client = client
         self.seen = OFF
         self.guarantee = Guarantee.KEYED
@@ -51,28 +51,13 @@ class ProxyLink:
 
         Raises :class:`FenceError` or :class:`ResourceUnavailable`.
         """
-        try:
-            reply = await self._client.request("POST", self._claim_url, headers=headers, whole=False)
-        except (NotSent, NoAnswer) as error:
-            raise ResourceUnavailable(f"resource {self._name!r}: its proxy does not answer: {error}") from error
-        self.raise_for(reply)
-        said = _json(reply)
-        if reply.status != 200 or "upstream_keyed" not in said:
-            raise ResourceUnavailable(
-                f"resource {self._name!r}: {self._claim_url} is no fencepost proxy's: HTTP {reply.status}",
-                next_step=f"correct url under [resources.{self._name}], or set proxied = false",
-            )
-        self.seen = _report(said)
+        said = await self._request("POST", "claim", headers, expected="upstream_keyed")
         # A proxy that only observes lets a stale leader pass.
         fenced = said["upstream_keyed"] is True and said.get("mode") == "enforce"
         self.guarantee = Guarantee.FENCED if fenced else Guarantee.KEYED
-        self.guarantee_reason = (
-            _FENCED_REASON
-            if fenced
-            else _KEYED_REASON
-            if said.get("mode") == "enforce"
-            else "the proxy only observes: it counts stale tokens and refuses none"
-        )
+        self.guarantee_reason = _FENCED_REASON if fenced else _KEYED_REASON
+        if said.get("mode") != "enforce":
+            self.guarantee_reason = "the proxy only observes: it counts stale tokens and refuses none"
         previous = said.get("previous")
         if not isinstance(previous, str):
             return None
@@ -81,18 +66,23 @@ class ProxyLink:
 
     async def mode(self, headers: Mapping[str, str]) -> ModeReport:
         """What the proxy counts. Raises :class:`ResourceUnavailable`."""
+        await self._request("GET", "status", headers, expected="would_reject")
+        return self.seen
+
+    async def _request(self, method: str, path: str, headers: Mapping[str, str], expected: str) -> dict[str, Any]:
         try:
-            reply = await self._client.request("GET", self._status_url, headers=headers, whole=False)
+            reply = await self._client.request(method, self._url + path, headers=headers, whole=False)
         except (NotSent, NoAnswer) as error:
             raise ResourceUnavailable(f"resource {self._name!r}: its proxy does not answer: {error}") from error
+        self.raise_for(reply)
         said = _json(reply)
-        if reply.status != 200 or "would_reject" not in said:
+        if reply.status != 200 or expected not in said:
             raise ResourceUnavailable(
-                f"resource {self._name!r}: {self._status_url} is no fencepost proxy's: HTTP {reply.status}",
+                f"resource {self._name!r}: {self._url}{path} is no fencepost proxy's: HTTP {reply.status}",
                 next_step=f"correct url under [resources.{self._name}], or set proxied = false",
             )
         self.seen = _report(said)
-        return self.seen
+        return said
 
     def raise_for(self, reply: Reply) -> None:
         """Raises the :class:`FenceError` that the proxy has answered with."""
@@ -116,29 +106,20 @@ class ProxyLink:
         why = f"{code}: {_json(reply).get('detail', '')}"
         if code == "OUTCOME_UNKNOWN":
             if self.guarantee is Guarantee.FENCED:
-                return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False)  # Sent again within its horizon.
-            return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False)
+                return unknown(why)  # Sent again within its horizon.
+            return doubt(why)
         if code == "BUSY":
             return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, 1_000_000_000)
         if code == "RESOURCE_UNAVAILABLE":
-            raise ResourceUnavailable(f"resource {self._name!r}: its proxy says: {why}", outcome=Outcome.RETRY)
+            raise unavailable(self._name, f"its proxy says: {why}")
         return failed(why)
 
 
 def _report(said: Mapping[str, Any]) -> ModeReport:
     """Everything that reaches the API through the proxy is looked at, so there is no list of it."""
-
-    def number(name: str) -> int:
-        value = said.get(name)
-        return value if isinstance(value, int) else 0
-
-    return OFF._replace(
-        mode=FenceMode(said.get("mode", FenceMode.OFF)),
-        observed_ns=number("observed_ns"),
-        unfenced=number("unfenced"),
-        would_reject=number("would_reject"),
-        last_unfenced_ns=number("last_unfenced_ns"),
-    )
+    names = ("observed_ns", "unfenced", "would_reject", "last_unfenced_ns")
+    counts = {name: said[name] for name in names if isinstance(said.get(name), int)}
+    return OFF._replace(mode=FenceMode(said.get("mode", FenceMode.OFF)), **counts)
 
 
 def _json(reply: Reply) -> dict[str, Any]:

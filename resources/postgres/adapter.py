@@ -9,45 +9,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any
 
-from ...raft.core.errors import ConfigurationError, FenceError
+from ...raft.core.errors import FenceError
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Guarantee, ModeReport
+from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
+from ..common.adapter import LedgerAdapter, fence_of
 from ..common.asking import UNTOLD, answer
+from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.outcomes import Known, again
 from ..common.pruning import Row, sift
-from ..common.sql_ledger import Again, BatchRefused, Claim, OneByOne, refusable
-from .batch import Batch, LaneMark
+from ..common.sql_ledger import Again, BatchRefused, OneByOne, fence_in, operation_rows, refusable, refusal_row
+from . import tables
+from .batch import Batch
 from .catalog import Catalog, Migrated
 from .connection import PostgresBounds, PostgresConnection, Session
 from .effect import PostgresEffect, Statement
 from .guard import Guard
-from .tables import (
-    DELETE_OPERATIONS,
-    FIRST_FENCE,
-    FORGET_LANES,
-    FORGET_REFUSALS,
-    LOCK_FENCE,
-    LOCK_FIRST_FENCE,
-    QUERY,
-    RAISE_FENCE,
-    READ_FENCE,
-    READ_KNOWN,
-    READ_OLDEST,
-    READ_OPERATIONS,
-    RELEASE,
-    WRITE_CLAIM,
-    WRITE_OPERATIONS,
-    WRITE_OPERATIONS_AND_LANES,
-    WRITE_REFUSAL,
-    Dedupe,
-)
+from .tables import Dedupe
 
 __all__ = ["Dedupe", "PostgresBounds", "PostgresEffect", "PostgresResource"]
 
@@ -59,24 +43,15 @@ RELEASE_TIMEOUT_S = 600
 """Deleting a large ledger may take longer than a statement is otherwise allowed."""
 
 
-def stored_fence(resource: str, row: Any) -> StoredFence:
-    return StoredFence(resource, row["cluster"], FencingToken(row["incarnation"], row["term"]), row["holder"])
-
-
-class PostgresResource:
+class PostgresResource(LedgerAdapter):
     """A resource of kind ``postgres`` (``raft.ports.Resource``).
 
     ``url`` is ``postgresql://user:password@host:port/database``. ``schema`` is SQL run at every connection, so it
     must be idempotent. With ``dedupe = ordered-lane`` each lane keeps its latest ``lane_results`` operations.
     ``time_ns`` is the wall clock for stamps; tests pass their own.
-
-    ``ResourceUnavailable`` from here has outcome ``retry`` where certainly nothing was applied, and ``unknown``
-    only where the answer to COMMIT was lost; either way the same attempts may be sent again, because the ledger
-    knows what it has done.
     """
 
-    kind: ClassVar[str] = "postgres"
-    refusal_tells: ClassVar[bool] = True
+    kind = "postgres"
 
     def __init__(
         self,
@@ -92,15 +67,10 @@ class PostgresResource:
         bounds: PostgresBounds | None = None,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        if not cluster_id:
-            raise ConfigurationError(f"resource {name!r} has no cluster id to fence by")
-        self.name = name
-        self.effects = frozenset(effects)
-        self.batch_limit = batch_limit
-        self.concurrency = 1  # All of them meet at the row of the fence; side by side they would only wait for it.
+        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
         self.dedupe = dedupe
+        self.dedupes_by_place = dedupe is Dedupe.ORDERED_LANE
         self._lane_results = lane_results
-        self._cluster_id = cluster_id
         self._statements = {effect: Statement(name, effect, definition.sql) for effect, definition in effects.items()}
         self._connection = PostgresConnection(
             name,
@@ -109,32 +79,15 @@ class PostgresResource:
             lanes_ordered=dedupe is Dedupe.ORDERED_LANE,
             bounds=bounds or PostgresBounds(),
         )
-        self._time_ns = time_ns
-        self._claim = Claim(name, cluster_id)
         self._catalog = Catalog(name, self._statements.values())
-        self._grown: dict[str, int] = {}
+        self._grown: Counter[str] = Counter()
         """By lane, what it has done here since it was last made to forget."""
         self._guard = Guard(name)
         self._lock = asyncio.Lock()
 
     @property
-    def guarantee(self) -> Guarantee:
-        """``fenced``, or ``keyed`` on a server that may forget what it has said: with it goes the fence."""
-        return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
-
-    @property
     def guarantee_reason(self) -> str:
-        """Why it is not ``fenced``; empty if it is."""
         return "; ".join(filter(None, (self._connection.shortfall, self._catalog.shortfall)))
-
-    @property
-    def absence_is_final(self) -> bool:
-        """With the fence goes what a claim has barred."""
-        return self.guarantee is Guarantee.FENCED
-
-    @property
-    def dedupes_by_place(self) -> bool:
-        return self.dedupe is Dedupe.ORDERED_LANE
 
     # -- the port ------------------------------------------------------------------------------------
 
@@ -156,12 +109,10 @@ class PostgresResource:
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock, self._fenced(token, holder, claiming=True) as (connection, stored, newest):
             await self._guard.claimed(connection, self._statements.values())
-        self._claim.made(token, holder, newest)
-        return None if stored is None else Fence(stored.token, stored.holder)
+        self._claimed.made(token, holder, newest)
+        return fence_of(stored)
 
-    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        if len(attempts) > self.batch_limit:
-            raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         async with self._lock:
             try:
                 return await self._settle(token, holder, attempts)
@@ -173,9 +124,10 @@ class PostgresResource:
             return singly.outcomes
 
     async def query(self, attempt: Attempt) -> Answered:
-        row = await self._look(QUERY, self.name, attempt.operation_id, attempt.lane)
-        fence = None if row is None else stored_fence(self.name, row)
-        claimed = self._claim.held(fence, 0 if row is None else row["newest"])
+        row = await self._look(tables.QUERY, self.name, attempt.operation_id, attempt.lane)
+        stored, newest = fence_in(self.name, row)
+        self._claimed.check(stored, newest)
+        claimed = self._claimed.held(stored)
         if claimed is None:
             return UNTOLD
         known = None if row["digest"] is None else Known(row["digest"], row["result"])
@@ -184,24 +136,19 @@ class PostgresResource:
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         """Of ordered lanes it keeps what :meth:`_forget` leaves: a lane's mark says what it holds no longer."""
         async with self._lock, self._fenced(token, holder) as (connection, _, newest):
-            begin, in_lanes = self._claim.pruned, self.dedupe is Dedupe.TABLE
-            found = await connection.fetch(READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
+            begin, in_lanes = self._claimed.pruned, self.dedupe is Dedupe.TABLE
+            found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
             sifted = sift([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
-            await connection.execute(DELETE_OPERATIONS, self.name, sifted.gone)
-        self._claim.pruned = sifted.begin
+            await connection.execute(tables.DELETE_OPERATIONS, self.name, sifted.gone)
+        self._claimed.pruned = sifted.begin
         return sifted.more
 
-    async def fence(self) -> Fence | None:
-        row = await self._look(READ_FENCE, self.name)
-        return None if row is None else Fence(FencingToken(row["incarnation"], row["term"]), row["holder"])
+    async def _read_fence(self) -> StoredFence | None:
+        return fence_in(self.name, await self._look(tables.READ_FENCE, self.name))[0]
 
     async def _look(self, statement: str, *parameters: Any) -> Any:
         async with self._lock, self._connection.transaction() as connection:
             return await connection.fetchrow(statement, *parameters)
-
-    async def foreign_fence(self) -> StoredFence | None:
-        row = await self._look(READ_FENCE, self.name)
-        return None if row is None or row["cluster"] == self._cluster_id else stored_fence(self.name, row)
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         async with self._lock, self._connection.transaction() as connection:
@@ -210,10 +157,10 @@ class PostgresResource:
                 return False
             await connection.execute(f"SET LOCAL statement_timeout = '{RELEASE_TIMEOUT_S}s'")
             await connection.driver.execute(
-                RELEASE, self.name, self._cluster_id, *token, holder, timeout=RELEASE_TIMEOUT_S
+                tables.RELEASE, self.name, self._cluster_id, *token, holder, timeout=RELEASE_TIMEOUT_S
             )
-            await connection.execute(WRITE_CLAIM, self.name, *token, holder, self._time_ns())
-        self._claim.made(token, holder, 0)
+            await connection.execute(tables.WRITE_CLAIM, self.name, *token, holder, self._time_ns())
+        self._claimed.made(token, holder, 0)
         return True
 
     # -- modes (``effects.modes.ModalResource``) -----------------------------------------------------
@@ -247,28 +194,31 @@ class PostgresResource:
         for _ in range(2):
             with contextlib.suppress(Migrated):
                 try:
-                    return await self._transact(token, holder, Batch(attempts, self._statements, careful=False))
+                    return await self._transact(token, holder, attempts)
                 except Again as error:
-                    batch = Batch(attempts, self._statements, careful=True, alone=error.contended)
-                return await self._transact(token, holder, batch)
+                    return await self._transact(token, holder, attempts, careful=True, alone=error.contended)
         raise BatchRefused(again("a table or function was altered while the statement executed"))
 
-    async def _transact(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
+    async def _transact(
+        self, token: FencingToken, holder: str, attempts: Sequence[Attempt], careful: bool = False, alone: bool = False
+    ) -> list[AttemptOutcome]:
         """One transaction over the batch. Raises :class:`Again` or :class:`Migrated` if it must be repeated."""
+        batch = Decisions(attempts, token.incarnation)
         try:
-            async with self._fenced(token, holder, batch.attempts) as (connection, _, _):
-                if batch.careful:
+            async with self._fenced(token, holder, attempts) as (connection, _, newest):
+                if careful:
                     await self._catalog.verify(connection)
-                known, marks = await self._known(connection, batch.attempts)
-                await batch.run(connection, token, known, marks)
+                await self._read_known(connection, batch)
+                await Batch(connection, batch, careful=careful, alone=alone).run(self._statements)
                 await self._guard.batch_done(connection)
                 await self._catalog.executed(connection, {attempt.effect for attempt, _ in batch.applied})
-                await self._record(connection, token, holder, batch)
-                newest = await self._catalog.verify(connection)
+                if batch.applied:
+                    newest = await self._record(connection, token, holder, batch)
+                await self._catalog.verify(connection)
         except BaseException:
             self._guard.forget()
             raise
-        self._claim.newest = newest
+        self._claimed.newest = newest
         return batch.outcomes
 
     @contextlib.asynccontextmanager
@@ -280,13 +230,14 @@ class PostgresResource:
         with refusable(self.name, token, len(attempts)) as refusal:
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
                 stored, newest = await self._locked_fence(connection)
-                self._claim.check(stored, newest, claiming=claiming)
+                self._claimed.check(stored, newest, claiming=claiming)
                 try:
                     await self._pass_fence(connection, stored, token, holder)
                 except FenceError as error:
                     refusal.append(error)
-                    operations = [attempt.operation_id for attempt in attempts]
-                    await self._record_refusal(connection, error, token, holder, stored, operations)
+                    if row := refusal_row(stored, token, holder, attempts, error):
+                        await connection.execute(tables.WRITE_REFUSAL, self.name, self._time_ns(), *row)
+                        await connection.execute(tables.FORGET_REFUSALS)
                 else:
                     yield connection, stored, newest
 
@@ -294,12 +245,12 @@ class PostgresResource:
 
     async def _locked_fence(self, connection: Session) -> tuple[StoredFence | None, int]:
         """The fence, locked until the transaction ends, and the sequence number of the newest operation."""
-        row = await connection.fetchrow(LOCK_FENCE, self.name)
+        row = await connection.fetchrow(tables.LOCK_FENCE, self.name)
         if row is None:
             # No row to lock yet: two leaders that come for the first time must still meet.
-            await connection.execute(LOCK_FIRST_FENCE, self.name)
-            row = await connection.fetchrow(LOCK_FENCE, self.name)
-        return (None, 0) if row is None else (stored_fence(self.name, row), row["newest"])
+            await connection.execute(tables.LOCK_FIRST_FENCE, self.name)
+            row = await connection.fetchrow(tables.LOCK_FENCE, self.name)
+        return fence_in(self.name, row)
 
     async def _pass_fence(
         self, connection: Session, stored: StoredFence | None, token: FencingToken, holder: str
@@ -308,86 +259,42 @@ class PostgresResource:
         if not rises:
             return
         if stored is not None:
-            await connection.execute(RAISE_FENCE, self.name, *token, holder)
+            await connection.execute(tables.RAISE_FENCE, self.name, *token, holder)
         else:
-            await connection.execute(FIRST_FENCE, self.name, self._cluster_id, *token, holder)
-        await connection.execute(WRITE_CLAIM, self.name, *token, holder, self._time_ns())
+            await connection.execute(tables.FIRST_FENCE, self.name, self._cluster_id, *token, holder)
+        await connection.execute(tables.WRITE_CLAIM, self.name, *token, holder, self._time_ns())
 
-    async def _known(
-        self, connection: Session, attempts: Sequence[Attempt]
-    ) -> tuple[dict[str, Known], dict[str, LaneMark]]:
-        """What is applied already, and how far the lanes have come, of all attempts at once."""
-        known: dict[str, Known] = {}
-        marks: dict[str, LaneMark] = {}
-        operation_ids = [attempt.operation_id for attempt in attempts]
-        lanes = list(dict.fromkeys(attempt.lane for attempt in attempts if attempt.lane))
-        seqscan = self._connection.seqscan
-        if not lanes:
-            for row in await connection.fetch(READ_OPERATIONS, operation_ids, self.name, seqscan):
-                known[row[0]] = Known(row[1], row[2])
-            return known, marks
-        for row in await connection.fetch(READ_KNOWN, operation_ids, self.name, seqscan, lanes):
-            operation_id, digest, result, lane, *places = row
-            if lane is None:
-                known[operation_id] = Known(digest, result)
+    async def _read_known(self, connection: Session, batch: Decisions) -> None:
+        """Read the batch's applied operations and lane positions in one exchange."""
+        lanes = list({attempt.lane for attempt in batch.attempts if attempt.lane})
+        wanted = ([attempt.operation_id for attempt in batch.attempts], self.name, self._connection.seqscan)
+        query = (tables.READ_KNOWN, *wanted, lanes) if lanes else (tables.READ_OPERATIONS, *wanted)
+        for row in await connection.fetch(*query):
+            if row["operation_id"] is None:
+                batch.reached[row["lane"]], batch.forgotten[row["lane"]] = row[4:6], row[6:8]
             else:
-                marks[lane] = LaneMark((places[0], places[1]), (places[2], places[3]))
-        return known, marks
+                batch.known[row["operation_id"]] = Known(row["digest"], row["result"])
 
-    async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Batch) -> None:
-        if not batch.applied:
-            return
-        columns = zip(
-            *(
-                (each.operation_id, each.digest, each.effect, each.lane, each.index, each.number, result)
-                for each, result in batch.applied
-            ),
-            strict=True,
-        )
-        row = (self.name, *token, holder, self._time_ns(), *map(list, columns))
-        if not batch.lanes:
-            await connection.execute(WRITE_OPERATIONS, *row)
-            return
-        await connection.execute(WRITE_OPERATIONS_AND_LANES, *row, list(batch.lanes), list(batch.lanes.values()))
+    async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Decisions) -> int:
+        """Write the applied operations, and return the sequence number of the last."""
+        row = (self.name, *token, holder, self._time_ns(), *zip(*operation_rows(batch), strict=True))
+        if not batch.moved:
+            return int(await connection.fetchval(tables.WRITE_OPERATIONS, *row))
+        lanes = list(batch.moved), list(batch.moved.values())
+        newest: int = await connection.fetchval(tables.WRITE_OPERATIONS_AND_LANES, *row, *lanes)
         if self.dedupe is Dedupe.ORDERED_LANE:
             await self._forget(connection, batch)
+        return newest
 
-    async def _forget(self, connection: Session, batch: Batch) -> None:
+    async def _forget(self, connection: Session, batch: Decisions) -> None:
         """Give up what lanes hold beyond their latest results: not at every step, which would cost as much as the
         step, but when a lane has gone on by half of them."""
         grown = self._grown
-        for attempt, _ in batch.applied:
-            if attempt.lane:
-                grown[attempt.lane] = grown.get(attempt.lane, 0) + 1
-        due = [lane for lane in batch.lanes if grown[lane] * 2 >= self._lane_results]
+        grown.update(attempt.lane for attempt, _ in batch.applied if attempt.lane)
+        due = [lane for lane in batch.moved if grown[lane] * 2 >= self._lane_results]
         if len(grown) > LANES_COUNTED_MAX:
             due = list(grown)
         if due:
-            await connection.execute(FORGET_LANES, self.name, due, self._lane_results)
+            await connection.execute(tables.FORGET_LANES, self.name, due, self._lane_results)
             for lane in due:
                 del grown[lane]
-
-    async def _record_refusal(
-        self,
-        connection: Session,
-        error: FenceError,
-        token: FencingToken,
-        holder: str,
-        stored: StoredFence | None,
-        operations: list[str],
-    ) -> None:
-        """Keep the proof where the fence is. The refusal stands even if this cannot be written."""
-        if stored is None or stored.cluster != self._cluster_id:
-            return  # Another cluster's ledger is not ours to write into.
-        await connection.execute(
-            WRITE_REFUSAL,
-            self.name,
-            self._time_ns(),
-            *token,
-            holder,
-            *stored.token,
-            stored.holder,
-            json.dumps(operations),
-            error.code,
-        )
-        await connection.execute(FORGET_REFUSALS)

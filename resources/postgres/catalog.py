@@ -13,21 +13,20 @@ from ...raft.logs import get_logger
 from .connection import Session
 from .effect import Statement
 from .errors import Cause, cause_of
-from .tables import READ_NEWEST
 from .values import FIRST_USER_OID, install_codecs
 
 _log = get_logger(__name__)
 
-_READ_DEFINITIONS = f"""SELECT ({READ_NEWEST}), ARRAY(
+_READ_DEFINITIONS = f"""SELECT ARRAY(
     SELECT concat(relname, relpersistence, ARRAY(
         SELECT (attname, atttypid, atttypmod) FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 ORDER BY attnum
-    )) FROM pg_class WHERE relname = ANY($2::text[]::name[]) AND relpersistence <> 't'
-        AND (pg_table_is_visible(oid) OR btrim(relnamespace::regnamespace::text, '"') = ANY($2))
+    )) FROM pg_class WHERE relname = ANY($1::name[]) AND relpersistence <> 't'
+        AND (pg_table_is_visible(oid) OR btrim(relnamespace::regnamespace::text, '"') = ANY($1))
     UNION ALL SELECT (proname, proargtypes, proallargtypes, prorettype)::text FROM pg_proc
-        WHERE proname = ANY($2::name[]) AND oid >= {FIRST_USER_OID}
+        WHERE proname = ANY($1::name[]) AND oid >= {FIRST_USER_OID}
 )"""
-"""Also reads the newest operation, to save a round trip."""
+"""``$1`` is replaced with a literal: the server would plan a parameter again at every execution."""
 
 _READ_UNLOGGED = """WITH RECURSIVE written AS (
         SELECT relation AS oid FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'
@@ -48,7 +47,9 @@ class Catalog:
     def __init__(self, resource: str, statements: Iterable[Statement]) -> None:
         self._resource = resource
         self._statements = list(statements)
-        self._names = sorted({name for statement in self._statements for name in statement.identifiers})
+        names = sorted({name for statement in self._statements for name in statement.identifiers})
+        literals = ", ".join("E'" + name.replace("\\", "\\\\").replace("'", "''") + "'" for name in names)
+        self._read_definitions = _READ_DEFINITIONS.replace("$1", f"ARRAY[{literals}]::text[]")
         self._definitions: list[str] = []
         self._executed: set[str] = set()
         self.described_on: Session | None = None
@@ -59,13 +60,12 @@ class Catalog:
     async def describe(self, session: Session, *, strictly: bool) -> None:
         """Describe every statement. ``strictly`` raises :class:`ConfigurationError` for SQL that can never work."""
         await install_codecs(session.driver)
-        _, definitions = await session.fetchrow(_READ_DEFINITIONS, self._resource, self._names)
-        self._definitions = sorted(definitions)
+        self._definitions = sorted(await session.fetchval(self._read_definitions))
         for statement in self._statements:
-            error = await session.apart(statement.prepare, session)
+            error = await statement.describe(session)
             if error is None:
-                await statement.find_scales(session)
-            elif cause_of(error) in (Cause.MISSING, Cause.CONTENTION):
+                continue
+            if cause_of(error) in (Cause.MISSING, Cause.CONTENTION):
                 _log.warning(
                     "effect waits for its table", resource=self._resource, effect=statement.effect, reason=str(error)
                 )
@@ -75,13 +75,11 @@ class Catalog:
         await self._find_unlogged(session)
         self.described_on = session
 
-    async def verify(self, session: Session) -> int:
-        """Raises :class:`Migrated`. Returns the sequence number of the newest operation."""
-        newest, definitions = await session.fetchrow(_READ_DEFINITIONS, self._resource, self._names)
-        if sorted(definitions) != self._definitions:
+    async def verify(self, session: Session) -> None:
+        """Raises :class:`Migrated`."""
+        if sorted(await session.fetchval(self._read_definitions)) != self._definitions:
             self.described_on = None
             raise Migrated
-        return int(newest or 0)
 
     async def executed(self, session: Session, effects: set[str]) -> None:
         if not effects <= self._executed:

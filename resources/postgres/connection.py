@@ -3,22 +3,25 @@
 The bounds are the server's, set in each transaction. They hold when this process is frozen, which is when they
 are needed: a holder that stands still inside its transaction keeps the fence's row from its successor.
 
-No setting or named statement outlives a transaction, so a pooler may give each one a different server connection.
+A pooler may give each transaction a different server connection. So no setting outlives a transaction, and statements
+are named only on a direct connection.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
-from urllib.parse import urlsplit
 
-from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StorageFormatUnknown
+from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
-from ..common.server_url import is_malformed, malformed
-from ..common.sql_ledger import BatchRefused
+from ..common.errors import library
+from ..common.server_url import is_malformed, malformed, place_of
+from ..common.sql_ledger import BatchRefused, check_format, schema_error
 from .errors import CONNECT_REFUSED, Cause, cause_of, outcome_of, session_survives, sqlstate
 from .guard_tables import FORMAT as GUARD_FORMAT
 from .guard_tables import SCHEMA as GUARD_SCHEMA
@@ -55,12 +58,13 @@ class PostgresBounds:
 
 
 class Session:
-    """An asyncpg connection that uses only unnamed statements.
+    """An asyncpg connection that executes each ledger statement in one round trip.
 
-    The description of each ledger statement is cached here, so parsing and executing it is one round trip.
+    With ``direct`` the server also keeps their plans. The effects' statements are always parsed again.
     """
 
-    def __init__(self, driver: Any) -> None:
+    def __init__(self, driver: Any, *, direct: bool) -> None:
+        self._direct = direct
         self.driver = driver
         self._described: dict[str, Any] = {}
 
@@ -69,7 +73,9 @@ class Session:
 
     async def fetch(self, sql: str, *parameters: Any) -> Any:
         if sql not in self._described:
-            self._described[sql] = await self.prepare(sql)
+            # Random, so that a name cannot mean another client's statement behind an undetected pooler.
+            name = f"fencepost_{secrets.token_hex(8)}" if self._direct else ""
+            self._described[sql] = await self.driver.prepare(sql, name=name)
         return await self._described[sql].fetch(*parameters)
 
     async def fetchrow(self, sql: str, *parameters: Any) -> Any:
@@ -106,12 +112,18 @@ class PostgresConnection:
         self._bounds = bounds
         self._session: Session | None = None
         self._begin = BEGIN
-        self.place = _place(url)
+        self._direct = True
+        """False once there was any sign of a pooler."""
+        self.place = place_of(url)
         """Where the database is, without the password."""
         self.shortfall = ""
         """Why an acknowledged commit may be lost by this server; empty if it is not."""
         self.seqscan = "on"
         """What the session says of ``enable_seqscan`` (``on`` or ``off``), where nothing of ours says otherwise."""
+
+    @cached_property
+    def _asyncpg(self) -> Any:
+        return library(self._name, "postgres", "asyncpg")
 
     # -- opening -----------------------------------------------------------------------------------
 
@@ -132,11 +144,11 @@ class PostgresConnection:
         except BaseException:
             connection.terminate()
             raise
-        self._session = Session(connection)
+        self._session = Session(connection, direct=self._direct)
         return self._session
 
     async def _connect(self) -> Any:
-        asyncpg = _library(self._name)
+        asyncpg = self._asyncpg
         bounds = self._bounds
         if is_malformed(self._url):
             raise malformed(self._name)
@@ -195,7 +207,7 @@ class PostgresConnection:
             row = await connection.fetchrow(
                 "SELECT pg_is_in_recovery() AS standby, current_setting('fsync') AS fsync, "
                 "current_setting('full_page_writes') AS full_page_writes, "
-                "current_setting('enable_seqscan') AS enable_seqscan"
+                "current_setting('enable_seqscan') AS enable_seqscan, pg_backend_pid() AS pid"
             )
             await connection.execute("ROLLBACK")
         if row["standby"]:
@@ -213,67 +225,44 @@ class PostgresConnection:
             if shortfall != self.shortfall:
                 _log.warning("not durable", resource=self._name, server=self.place, reason=shortfall)
         self.shortfall = shortfall
+        self._direct &= row["pid"] == connection.get_server_pid()  # A pooler invents the pid in its handshake.
         self.seqscan = row["enable_seqscan"]
 
     async def _make_tables(self, connection: Any) -> None:
         with self._opening():
-            async with self._short_transaction(connection):
-                await connection.execute(f"SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
-                if await connection.fetchval(HAS_TABLES):
-                    version = await connection.fetchval(READ_FORMAT)
-                    if version is not None and version > GUARD_FORMAT:
-                        raise StorageFormatUnknown(
-                            f"resource {self._name!r}: {self.place} has tables of format {version}; "
-                            f"this version knows {GUARD_FORMAT}",
-                            next_step="install the version that wrote it",
-                        )
-                else:
-                    await connection.execute(SCHEMA + GUARD_SCHEMA)
-                    await connection.execute(WRITE_FORMAT)
-                if self._lanes_ordered:
-                    await connection.execute(LANE_INDEX)
-                if self._schema:
-                    await self._run_schema(connection)
-                    # The schema may have SET these, and effects depend on them.
-                    formats = dict(await connection.fetch(_READ_TIME_FORMATS))
-                    self._begin = f"{BEGIN};{self._local_settings(connection, **formats)}"
+            await connection.execute(f"{self._begin}; SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
+            if await connection.fetchval(HAS_TABLES):
+                check_format(self._name, self.place, await connection.fetchval(READ_FORMAT), GUARD_FORMAT)
+            else:
+                await connection.execute(SCHEMA + GUARD_SCHEMA + WRITE_FORMAT)
+            if self._lanes_ordered:
+                await connection.execute(LANE_INDEX)
+            if self._schema:
+                await self._run_schema(connection)
+            await connection.execute("COMMIT")
 
     async def _run_schema(self, connection: Any) -> None:
         try:
             await connection.execute(self._schema)
-        except _library(self._name).PostgresError as error:
-            if sqlstate(error) == TOKEN_MISSING:
-                raise ConfigurationError(
-                    f"resource {self._name!r}: its schema writes rows without a token, and its fence is enforced",
-                    next_step=f"take what puts rows in out of schema under [resources.{self._name}]",
-                ) from error
-            if sqlstate(error)[:2] not in ("22", "23", "42", "3F", "P0", "2B", "0A", "25"):
+        except self._asyncpg.PostgresError as error:
+            if not sqlstate(error).startswith((TOKEN_MISSING, "22", "23", "42", "3F", "P0", "2B", "0A", "25")):
                 raise
-            raise ConfigurationError(
-                f"resource {self._name!r}: its schema fails: {error}",
-                next_step=f"correct schema under [resources.{self._name}]; it runs at every connection, in one "
-                "transaction, so it must hold where the tables are there already (CREATE TABLE IF NOT EXISTS)",
-            ) from error
-
-    @contextlib.asynccontextmanager
-    async def _short_transaction(self, connection: Any) -> AsyncIterator[None]:
-        await connection.execute(self._begin)
-        yield
-        await connection.execute("COMMIT")
+            raise schema_error(self._name, error, by_guard=sqlstate(error) == TOKEN_MISSING) from error
+        # The schema may have SET these, and effects depend on them.
+        formats = dict(await connection.fetch(_READ_TIME_FORMATS))
+        self._begin = f"{BEGIN};{self._local_settings(connection, **formats)}"
 
     @contextlib.contextmanager
     def _opening(self) -> Any:
-        asyncpg = _library(self._name)
+        asyncpg = self._asyncpg
         try:
             yield
-        except asyncpg.PostgresError as error:
+        except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError) as error:
             if sqlstate(error) == "42501":
                 raise ConfigurationError(
                     f"resource {self._name!r}: {self.place} denies what is needed: {error}",
                     next_step="let the role create the schema fencepost once, or make it the owner of that schema",
                 ) from error
-            raise self.unavailable(error, "cannot be prepared") from error
-        except (OSError, TimeoutError, asyncpg.InterfaceError) as error:
             raise self.unavailable(error, "cannot be prepared") from error
 
     # -- using -------------------------------------------------------------------------------------
@@ -286,16 +275,10 @@ class PostgresConnection:
         applied and ``unknown`` where the commit itself failed. With ``of_batch``, an error that a command
         may have caused raises :class:`BatchRefused`.
         """
-        asyncpg = _library(self._name)
+        asyncpg = self._asyncpg
         connection = await self.open()
         # InternalClientError: the library's own state, when the server hangs up between two of its steps.
-        broken = (
-            asyncpg.PostgresError,
-            asyncpg.InterfaceError,
-            asyncpg.InternalClientError,
-            OSError,
-            TimeoutError,
-        )
+        broken = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError)
         committing = False
         try:
             await connection.execute(self._begin)
@@ -303,6 +286,7 @@ class PostgresConnection:
             committing = True
             await connection.execute(COMMIT)
         except broken as error:
+            self._direct &= sqlstate(error) != "26000"  # A named statement is gone.
             definite = session_survives(error)
             # Classes 22 and 54 outside an effect: an id or lane that the ledger's encoding or index cannot hold.
             by_command = committing or sqlstate(error)[:2] in ("22", "54")
@@ -326,12 +310,10 @@ class PostgresConnection:
         except BaseException:
             self.drop()
 
-    def unavailable(
-        self, error: BaseException | None, what: str, *, outcome: Outcome = Outcome.RETRY
-    ) -> ResourceUnavailable:
+    def unavailable(self, error: BaseException, what: str, *, outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
         """For what is no fault of an attempt. The text holds the server's words and never the password."""
-        code = sqlstate(error) if error is not None else ""
-        why = "" if error is None else f": {str(error) or type(error).__name__}"
+        code = sqlstate(error)
+        why = f": {str(error) or type(error).__name__}"
         held = code in ("55P03", "57014")
         return ResourceUnavailable(
             f"resource {self._name!r}: {self.place} {what}{why}{f' ({code})' if code else ''}",
@@ -351,24 +333,3 @@ class PostgresConnection:
             with contextlib.suppress(Exception):
                 await self._session.driver.close(timeout=1)
         self.drop()
-
-
-def _library(name: str) -> Any:
-    """asyncpg, which is loaded only where a PostgreSQL resource is used."""
-    try:
-        import asyncpg
-    except ImportError as error:
-        raise ConfigurationError(
-            f"resource {name!r} is of kind postgres, and asyncpg is not installed",
-            next_step="pip install asyncpg",
-        ) from error
-    return asyncpg
-
-
-def _place(url: str) -> str:
-    try:
-        parts = urlsplit(url)
-        where = parts.netloc.rpartition("@")[2]
-    except ValueError:
-        return "the database"
-    return f"{where}{parts.path}" if where or parts.path else "the database"

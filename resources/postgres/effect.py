@@ -12,8 +12,9 @@ import msgspec
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
+from ..common.errors import unusable
 from ..common.named_parameters import number_parameters
-from ..common.sql_values import parameters_of, result_of, unusable
+from ..common.sql_values import parameters_of, result_of
 from .connection import Session
 from .run import Runs
 from .tables import SCHEMA_NAME
@@ -45,7 +46,7 @@ class Statement:
         try:
             numbered = number_parameters(sql.removeprefix("\ufeff"))
         except ValueError as error:
-            raise unusable(resource, effect, sql, error) from error
+            raise unusable(resource, effect, "SQL is", error, sql.strip()) from error
         self.sql = numbered.sql
         self._names = numbered.names
         self.identifiers = numbered.identifiers
@@ -61,7 +62,7 @@ class Statement:
             raise self.error(f"it names {SCHEMA_NAME}, the schema of the fence")
 
     def error(self, why: object) -> ConfigurationError:
-        return unusable(self.resource, self.effect, self.sql, why)
+        return unusable(self.resource, self.effect, "SQL is", why, self.sql.strip())
 
     def explain(self, error: Exception) -> str:
         """The error's message, with the name of the parameter that it is about."""
@@ -75,7 +76,7 @@ class Statement:
     def is_prepared(self) -> bool:
         return self._prepared is not None
 
-    async def prepare(self, connection: Session) -> None:
+    async def _prepare(self, connection: Session) -> None:
         """Ask the server for the current types of parameters and columns. Raises its errors."""
         self._prepared = None
         self.runs.forget()
@@ -84,19 +85,25 @@ class Statement:
         self._returns = bool(prepared.get_attributes())
         self._prepared = prepared
 
-    async def find_scales(self, connection: Session) -> None:
-        """Find the parameters that a ``numeric(p, s)`` column would round, unless the SQL asks for rounding."""
+    async def describe(self, connection: Session) -> Exception | None:
+        """Learn each parameter's type, and whether a column would round it. Returns the server's error, if any."""
+        if error := await connection.apart(self._prepare, connection):
+            return error
         for index, wanted in enumerate(self._types):
-            explicit = rf"(round|trunc|cast)\s*\(\s*\${index + 1}\b|\${index + 1}::\w+\s*\("
-            if wanted.name in _PROBES and not re.search(explicit, self.sql, re.IGNORECASE):
+            cast = rf"(\${index + 1}\s*::\s*|cast\s*\(\s*\${index + 1}\s+as\s+)"
+            rounded = rf"(round|trunc)\s*\(\s*(cast\s*\(\s*)?\${index + 1}\b|{cast}\w+\s*\("
+            if re.search(rf"{cast}(date|real|float[48]?|double)\b", self.sql, re.IGNORECASE):
+                self._types[index] = wanted.throughout(cast=True)
+            elif wanted.name in _PROBES and not re.search(rounded, self.sql, re.IGNORECASE):
                 await connection.apart(self._find_scale, connection, index)
+        return None
 
     async def _find_scale(self, connection: Session, index: int) -> None:
         """A parameter's type has no scale, but the plan for a known value shows that value as it would be stored."""
         scales = Counter(_ROUNDED_PROBE.findall(await self._plan(connection, index)))
         scales -= Counter(_ROUNDED_PROBE.findall(await self._plan(connection)))
         if scales:
-            self._types[index] = self._types[index].with_scale(max(map(int, scales)))
+            self._types[index] = self._types[index].throughout(scale=max(map(int, scales)))
 
     async def _plan(self, connection: Session, probed: int | None = None) -> str:
         explain = await connection.prepare(f"EXPLAIN (FORMAT JSON, VERBOSE) {self.sql}")
@@ -113,18 +120,17 @@ class Statement:
         types = iter(self._types)
         return list(parameters_of(self._names, attempt, lambda name, value: fit(name, value, next(types))).values())
 
-    async def run(self, parameters: list[Any]) -> bytes:
-        """Run once and return the result as JSON: the row of a RETURNING, or ``{"rows": count}``."""
-        rows = await self._prepared.fetch(*parameters)
-        if not self._returns:
-            count = self._prepared.get_statusmsg().rpartition(" ")[2]
-            return b'{"rows":%d}' % int(count if count.isdigit() else 0)
-        return result_of([dict(row) for row in rows])
-
-    async def run_all(self, values: Sequence[list[Any]]) -> list[bytes]:
-        """Run once for each set of parameters, in order, in one exchange: :meth:`run`'s results."""
-        found = await self.runs.send(values)
-        return [result_of(rows) if self._returns else b'{"rows":%d}' % len(rows) for rows in found]
+    async def run(self, connection: Session, values: Sequence[list[Any]]) -> list[bytes]:
+        """Execute once per set of values, in one exchange. A result is the returned rows, or ``{"rows": count}``."""
+        if len(values) > 1:
+            await self.runs.prepare(connection)
+            found = await self.runs.send(values)
+            return [result_of(rows) if self._returns else b'{"rows":%d}' % len(rows) for rows in found]
+        rows = await self._prepared.fetch(*values[0])
+        if self._returns:
+            return [result_of([dict(row) for row in rows])]
+        count = self._prepared.get_statusmsg().rpartition(" ")[2]
+        return [b'{"rows":%d}' % int(count if count.isdigit() else 0)]
 
 
 def _changed(node: Any) -> Iterator[tuple[str, str]]:

@@ -62,8 +62,10 @@ _SERVER = frozenset(
     }
 )
 """These affect every command. Other errors of the classes above may be one command's, unless they end the session."""
-_ROW_REFUSED = frozenset({"ExecWithCheckOptions", "exec_stmt_raise"})
-"""Server routines whose 42501 is about one row and not a missing GRANT: row-level security, and RAISE."""
+_VALUE_REFUSED = frozenset(
+    {"ExecWithCheckOptions", "exec_stmt_raise", "get_ts_config_oid", "regconfigin", "getJsonPathVariable"}
+)
+"""Server routines whose class 42 errors are about one command: row-level security, RAISE, and names inside values."""
 _BAD_INPUT = frozenset({"42601", "42602", "42622", "0A000"})
 """Also raised for a value, by ``to_tsquery`` for example. The error then has no position in the SQL."""
 _STATEMENT_CLASSES = frozenset({"42", "0A"})
@@ -91,7 +93,8 @@ def cause_of(error: BaseException) -> Cause:
         return Cause.SERVER if lost else Cause.ATTEMPT
     if code in _CONTENTION:
         return Cause.CONTENTION
-    if code == "42501" and getattr(error, "server_source_function", None) in _ROW_REFUSED:
+    in_sql = getattr(error, "position", None) or getattr(error, "internal_position", None)
+    if code[:2] == "42" and not in_sql and getattr(error, "server_source_function", None) in _VALUE_REFUSED:
         return Cause.ATTEMPT
     if code in _MISSING:
         return Cause.MISSING
@@ -100,7 +103,6 @@ def cause_of(error: BaseException) -> Cause:
             return Cause.SERVER
         # XX000 is the default code, which extensions use for bad input.
         return Cause.ATTEMPT if code == "XX000" else Cause.CONTENTION
-    in_sql = getattr(error, "position", None) or getattr(error, "internal_position", None)
     return Cause.STATEMENT if code[:2] in _STATEMENT_CLASSES and (in_sql or code not in _BAD_INPUT) else Cause.ATTEMPT
 
 

@@ -110,7 +110,7 @@ ONLY_BY_INDEX = "set_config('enable_seqscan', 'off', true)"
 
 READ_NEWEST = "SELECT accepted FROM fencepost.operations WHERE resource = $1 ORDER BY accepted DESC LIMIT 1"
 _NEWEST = f"coalesce(({READ_NEWEST}), 0) AS newest"
-READ_FENCE = "SELECT cluster, incarnation, term, holder FROM fencepost.fence WHERE resource = $1"
+READ_FENCE = "SELECT cluster, incarnation, term, holder, 0 FROM fencepost.fence WHERE resource = $1"
 LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
 """Always with the pass: another resource of this database may guard the same tables, unknown here."""
@@ -132,22 +132,23 @@ _FOUND = """SELECT operation_id, digest, result, resource FROM fencepost.operati
 all of them in it."""
 READ_OPERATIONS = f"""SELECT operation_id, digest, result FROM ({_FOUND}) AS found WHERE resource = $2
     UNION ALL SELECT NULL, NULL, NULL WHERE set_config('enable_seqscan', $3, true) IS NULL"""
-QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, operations.digest, operations.result,
-        coalesce(lanes.forgotten_incarnation, 0) AS forgotten_incarnation,
-        coalesce(lanes.forgotten_index, 0) AS forgotten_index, {_NEWEST}
+QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {_NEWEST},
+        operations.digest, operations.result, coalesce(lanes.forgotten_incarnation, 0) AS forgotten_incarnation,
+        coalesce(lanes.forgotten_index, 0) AS forgotten_index
     FROM fencepost.fence
         LEFT JOIN fencepost.operations ON operations.resource = fence.resource AND operations.operation_id = $2
         LEFT JOIN fencepost.lanes ON lanes.resource = fence.resource AND lanes.lane = $3
     WHERE fence.resource = $1"""
 """The fence and what is kept of one operation, as they stand at one moment."""
-WRITE_OPERATIONS = """INSERT INTO fencepost.operations
+_WRITTEN = """written AS (INSERT INTO fencepost.operations
         (resource, operation_id, digest, effect, lane, log_index, incarnation, term, holder, attempt, result,
         applied_ns)
     SELECT $1, applied.operation_id, applied.digest, applied.effect, applied.lane, applied.log_index, $2, $3, $4,
         applied.attempt, applied.result, $5
     FROM unnest($6::text[], $7::bytea[], $8::text[], $9::text[], $10::bigint[], $11::bigint[], $12::bytea[])
         WITH ORDINALITY AS applied (operation_id, digest, effect, lane, log_index, attempt, result, place)
-    ORDER BY applied.place"""
+    ORDER BY applied.place RETURNING accepted) SELECT max(accepted) FROM written"""
+WRITE_OPERATIONS = f"WITH {_WRITTEN}"
 
 READ_OLDEST = """SELECT accepted, incarnation = $2 AND (lane = '' OR $5) AS ours, log_index FROM fencepost.operations
     WHERE resource = $1 AND accepted > $3 ORDER BY accepted LIMIT $4"""
@@ -168,7 +169,7 @@ WRITE_OPERATIONS_AND_LANES = f"""WITH moved AS (
         SELECT $1, moved.lane, $2, moved.log_index FROM unnest($13::text[], $14::bigint[]) AS moved (lane, log_index)
         ON CONFLICT (resource, lane)
         DO UPDATE SET incarnation = excluded.incarnation, log_index = excluded.log_index
-    ) {WRITE_OPERATIONS}"""
+    ), {_WRITTEN}"""
 FORGET_LANES = """WITH cut AS MATERIALIZED (
         SELECT moved.lane, old.accepted FROM unnest($2::text[]) AS moved (lane) CROSS JOIN LATERAL (
             SELECT operations.accepted FROM fencepost.operations

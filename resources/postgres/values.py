@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ...raft.logs import get_logger
-from ...raft.values import as_decimal, encode
-from ..common.sql_values import NotBindable, keeps_digits, misfit
+from ...raft.values import as_decimal, encode, json_or_text
+from ..common.payload_template import NotBindable
+from ..common.sql_values import keeps_digits, misfit
 
 _log = get_logger(__name__)
 
@@ -29,9 +30,10 @@ _GEOMETRY = frozenset({"point", "line", "lseg", "box", "path", "polygon", "circl
 _SENT_AS_TEXT = (*_JSON, *_TIMES, "numeric", "inet", "cidr", "bit", "varbit")
 _FLOAT4 = struct.Struct("!f")
 _DIMENSIONS_MAX = 6
+_EMPTY, _LOWER_INCLUSIVE, _UPPER_INCLUSIVE, _NO_LOWER, _NO_UPPER = 1, 2, 4, 8, 16
 
 _CLOCK = re.compile(r"(\d+:\d+(?::\d+)?|(?<=\d[T ])\d{6}|(?<=\dT)\d{4})(?:\.(\d+))?(.*)", re.IGNORECASE)
-_NOT_AN_OFFSET = re.compile(r"\b(?:AM|PM|AD|BC|Z|UTC|GMT)\b|[+-]0[0:]*(?![\d:])", re.IGNORECASE)
+_NOT_AN_OFFSET = re.compile(r"\b(?:AM|PM|AD|BC|Z|(?:Etc/)?(?:UTC|GMT))\b|[+-]0[0:]*(?![\d:])", re.IGNORECASE)
 
 _READ_RANGES = "SELECT oid, typname FROM pg_catalog.pg_type WHERE typtype IN ('r', 'm')"
 _READ_TYPE = """SELECT typname, typtype::text, typcategory = 'A', typtypmod, CASE typtype
@@ -55,9 +57,11 @@ class Type(NamedTuple):
     fields: tuple[str, ...] = ()
     scale: int | None = None
     """The decimal places of the numeric column that the parameter is assigned to, if it limits them."""
+    cast: bool = False
+    """The SQL casts the parameter to a date or a float, and so asks for what that drops."""
 
-    def with_scale(self, scale: int) -> Type:
-        return self._replace(scale=scale, parts=tuple(part.with_scale(scale) for part in self.parts))
+    def throughout(self, **changes: Any) -> Type:
+        return self._replace(parts=tuple(part.throughout(**changes) for part in self.parts), **changes)
 
 
 async def install_codecs(connection: Any) -> None:
@@ -70,7 +74,32 @@ async def install_codecs(connection: Any) -> None:
     # set_type_codec refuses ranges, and asyncpg's own range codec refuses elements that are sent as text.
     settings = connection.get_settings()
     for oid, name in await connection.fetch(_READ_RANGES):
-        settings.add_python_codec(oid, name, "pg_catalog", [], "scalar", str, str, "text")
+        codec: tuple[Any, ...] = (str, str, "text")
+        if size := {"int4range": 4, "int8range": 8}.get(name):
+            # asyncpg accepts only binary fields in a composite type.
+            codec = (functools.partial(_encode_range, size), functools.partial(_decode_range, size), "binary")
+        settings.add_python_codec(oid, name, "pg_catalog", [], "scalar", *codec)
+
+
+def _encode_range(size: int, literal: str) -> bytes:
+    """An integer range in the format of PostgreSQL's ``range_send``: flags, then each finite bound with its length."""
+    if literal.strip().lower() == "empty":
+        return bytes([_EMPTY])
+    found = re.fullmatch(r"([\[(])([^,]*),([^,]*)([\])])", literal.strip())
+    if found is None:
+        raise ValueError("malformed range literal")
+    opening, lower, upper, closing = found.groups()
+    flags = _LOWER_INCLUSIVE * (opening == "[") if lower else _NO_LOWER
+    flags |= _UPPER_INCLUSIVE * (closing == "]") if upper else _NO_UPPER
+    bounds = (int(bound.strip('" ')).to_bytes(size, signed=True) for bound in (lower, upper) if bound)
+    return bytes([flags]) + b"".join(size.to_bytes(4) + bound for bound in bounds)
+
+
+def _decode_range(size: int, data: bytes) -> str:
+    """The server normalises integer ranges to include the lower bound and exclude the upper."""
+    lower = "(" if data[0] & _NO_LOWER else f"[{int.from_bytes(data[5 : 5 + size], signed=True)}"
+    upper = "" if data[0] & _NO_UPPER else int.from_bytes(data[-size:], signed=True)
+    return "empty" if data[0] & _EMPTY else f"{lower},{upper})"
 
 
 def _decode_float4(data: bytes) -> float:
@@ -96,7 +125,7 @@ async def type_of(connection: Any, oid: int, name: str = "") -> Type:
     if code == "d":
         base = await type_of(connection, inner)
         # The modifier of numeric(p, s) is (p << 16 | s) + 4.
-        return base.with_scale((modifier - 4) & 0x7FF) if base.name == "numeric" and modifier > 0 else base
+        return base.throughout(scale=(modifier - 4) & 0x7FF) if base.name == "numeric" and modifier > 0 else base
     if code == "c":
         parts = [await type_of(connection, each) for _, each in fields]
         return Type(name, "composite", tuple(parts), tuple(field for field, _ in fields))
@@ -132,7 +161,7 @@ def fit(name: str, value: Any, wanted: Type) -> Any:
 def _scalar(name: str, value: Any, wanted: Type) -> Any:
     kind = wanted.name
     if kind in ("float4", "float8"):
-        return _float(name, value, kind)
+        return _float(name, value, kind, wanted.cast)
     if kind in _GEOMETRY:
         return _array(name, value, Type(kind, "array", (Type("float8"),)))
     if kind == "bool" and not isinstance(value, bool):
@@ -147,7 +176,7 @@ def _scalar(name: str, value: Any, wanted: Type) -> Any:
         return value.encode()
     if "\0" in value:
         raise NotBindable(f"{name!r} has a NUL character, which PostgreSQL cannot store in text")
-    if kind in _TIMES:
+    if kind in _TIMES and not (kind == "date" and wanted.cast):
         _check_time(name, value, kind)
     return value
 
@@ -171,12 +200,12 @@ def _integer(name: str, value: Any, kind: str) -> Any:
     return value
 
 
-def _float(name: str, value: Any, kind: str) -> float:
+def _float(name: str, value: Any, kind: str, cast: bool) -> float:
     if not _is_number(value):
         raise _wrong_type(name, value, kind)
     stored = _nearest(value, kind)
-    if stored != value and not keeps_digits(stored, value):
-        raise misfit(name, value, f"which {kind} would round; to allow that, cast it: ::numeric::{kind}")
+    if stored != value and not (cast and math.isfinite(stored)) and not keeps_digits(stored, value):
+        raise misfit(name, value, f"which {kind} would round; to allow that, cast it: ::{kind}")
     return stored
 
 
@@ -196,7 +225,7 @@ def _check_time(name: str, value: str, kind: str) -> None:
         return
     clock, fraction, rest = found.groups("")
     if kind == "date" and (clock + fraction).strip("0:"):
-        raise misfit(name, value, "and date would drop its time; to allow that, cast it: ::text::date")
+        raise misfit(name, value, "and date would drop its time; to allow that, cast it: ::date")
     if kind in ("timestamp", "time") and re.search(r"[A-Za-z+-]", _NOT_AN_OFFSET.sub("", rest)):
         raise misfit(name, value, f"and {kind} would drop its time zone offset; use {kind}tz, or cast it: ::{kind}tz")
     if fraction[6:].strip("0"):
@@ -213,6 +242,8 @@ def _array(name: str, value: Any, wanted: Type, dimension: int = 1) -> list[Any]
     if not isinstance(value, list) or dimension > _DIMENSIONS_MAX:
         raise _wrong_type(name, value, wanted.name)
     (element,) = wanted.parts
+    if element.name in _JSON:  # Programs pass documents that they have already encoded.
+        value = [each.encode() if _is_document(each) else each for each in value]
     nests = element.name not in _JSON and not element.parts
     return [
         _array(f"{name}[{index}]", each, wanted, dimension + 1)
@@ -220,6 +251,10 @@ def _array(name: str, value: Any, wanted: Type, dimension: int = 1) -> list[Any]
         else fit(f"{name}[{index}]", each, element)
         for index, each in enumerate(value)
     ]
+
+
+def _is_document(value: Any) -> bool:
+    return isinstance(value, str) and isinstance(json_or_text(value.encode()), dict | list)
 
 
 def _composite(name: str, value: Any, wanted: Type) -> tuple[Any, ...]:
@@ -232,7 +267,7 @@ def _composite(name: str, value: Any, wanted: Type) -> tuple[Any, ...]:
 
 
 def _range(name: str, value: Any, wanted: Type) -> str:
-    """A literal such as ``"[1,5)"``, or a list of the inclusive lower and the exclusive upper bound."""
+    """A literal such as ``"[1,5)"``, or a list of the bounds, both inclusive."""
     (element,) = wanted.parts
     if isinstance(value, str):
         if element.name in _TIMES:
@@ -245,7 +280,7 @@ def _range(name: str, value: Any, wanted: Type) -> str:
         "" if each is None else '"' + re.sub(r'["\\]', r"\\\g<0>", str(fit(name, each, element))) + '"'
         for each in (*value, None, None)
     )
-    return f"[{lower},{upper})" if value else "empty"
+    return f"[{lower},{upper}]" if value else "empty"
 
 
 def _multirange(name: str, value: Any, wanted: Type) -> str:

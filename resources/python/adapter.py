@@ -9,22 +9,33 @@ from __future__ import annotations
 import asyncio
 import importlib
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any
 
 from ...raft import values
 from ...raft.core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
 from ...raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
 from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
-from ..common.ledger import StoredFence, check_fence
+from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, Found, Guarantee
+from ..common.adapter import LocalFenceAdapter
+from ..common.asking import UNTOLD, Lookup, past_horizon
+from ..common.errors import unavailable
+from ..common.ledger import check_fence
+from ..common.outcomes import (
+    RESULT_BYTES_MAX,
+    again,
+    failed,
+    replayed,
+    succeeded,
+    unknown,
+    unknown_effect,
+    waits,
+)
 from .call import Call, HandlerCrashed, Interrupted, printable
-
-RESULT_BYTES_MAX = 64 * 1024
 
 Handler = Callable[[EffectContext, Any], Any]
 """``handler(context, payload)``, plain or async. The payload is decoded JSON, or bytes where it is
@@ -58,7 +69,7 @@ class PythonEffect:
     query: str | Handler = ""
 
 
-class PythonResource:
+class PythonResource(LocalFenceAdapter):
     """A resource of kind ``python`` (``raft.ports.Resource``).
 
     Async handlers run on the effects loop, plain ones on this resource's own ``concurrency``
@@ -72,9 +83,11 @@ class PythonResource:
     (0: always), because the far side may have forgotten its key.
     """
 
-    kind: ClassVar[str] = "python"
-    dedupes_by_place: ClassVar[bool] = False
-    refusal_tells: ClassVar[bool] = False  # A handler may refuse for a reason of its own, whatever was done before.
+    kind = "python"
+    no_modes = (
+        "fencepost cannot see what its handlers write to",
+        "pass the token and operation id to a system that checks them",
+    )
 
     def __init__(
         self,
@@ -99,12 +112,9 @@ class PythonResource:
                 f"resource {name!r} has a claim hook and is {guarantee}: nothing compares the token there",
                 next_step="declare it fenced, if the other side does, or take the hook out",
             )
-        self.name = name
+        super().__init__(name, effects, cluster_id, concurrency)
         self.guarantee = guarantee
-        self.effects = frozenset(effects)
-        self.batch_limit = 1
-        self.concurrency = concurrency
-        self._cluster_id = cluster_id
+        self.absence_is_final = bool(claim)  # Without the hook, an older attempt may still arrive at the target.
         self._definitions = dict(effects)
         self._horizon_ns = horizon_ns if guarantee is Guarantee.KEYED else 0
         self.retry_horizon_ns = (horizon_ns or HORIZON_NS) if guarantee is Guarantee.KEYED else 0
@@ -113,7 +123,6 @@ class PythonResource:
         self._handlers: dict[str, Handler] = {}
         self._queries: dict[str, Handler] = {}
         self._threads: ThreadPoolExecutor | None = None
-        self._fence: StoredFence | None = None
         self._revoked: FencingToken | None = None
         self._calls: dict[Call, FencingToken] = {}
         self._on_threads: dict[str, Future[Any]] = {}
@@ -124,8 +133,7 @@ class PythonResource:
         if self._threads is None:
             self._threads = ThreadPoolExecutor(self.concurrency, thread_name_prefix=f"resource-{self.name}")
         # An import runs the user's code and may take its time: not on the loop.
-        loaded = await asyncio.get_running_loop().run_in_executor(self._threads, self._load)
-        self._handlers, self._queries, self._hook = loaded
+        await asyncio.get_running_loop().run_in_executor(self._threads, self._load)
 
     async def close(self) -> None:
         """Plain handlers under way are not waited for: a thread cannot be stopped. Safe to call twice."""
@@ -133,19 +141,14 @@ class PythonResource:
         if threads is not None:
             threads.shutdown(wait=False, cancel_futures=True)
 
-    async def fence(self) -> Fence | None:
-        return None if self._fence is None else Fence(self._fence.token, self._fence.holder)
-
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         """What the hook raises besides a :class:`FenceError` becomes :class:`ResourceUnavailable`."""
-        before = await self.fence()
         check_fence(self.name, self._fence, self._cluster_id, token, holder)
         if self._claim_hook:
-            await self._tell(token, holder)
-        self._pass_fence(token, holder)
-        return before
+            await self._call_hook(token, holder)
+        return await super().claim(token, holder)
 
-    async def _tell(self, token: FencingToken, holder: str) -> None:
+    async def _call_hook(self, token: FencingToken, holder: str) -> None:
         if self._threads is None or self._hook is None:
             raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
         deadline = time.monotonic() + CLAIM_TIMEOUT_S
@@ -162,14 +165,6 @@ class PythonResource:
                 outcome=Outcome.UNKNOWN,
             ) from error
 
-    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        if len(attempts) > self.batch_limit:
-            raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
-        if self._threads is None:
-            raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
-        self._pass_fence(token, holder)
-        return [await self._attempt(self._threads, token, holder, attempt) for attempt in attempts]
-
     async def revoke(self, token: FencingToken) -> None:
         """The leader of ``token`` was deposed: cancel its async handlers, which its successor will repeat.
 
@@ -181,76 +176,63 @@ class PythonResource:
                 if own <= token:
                     call.revoke()
 
-    @property
-    def absence_is_final(self) -> bool:
-        """Where the other side has heard of the claim; elsewhere an older attempt may still arrive there."""
-        return bool(self._claim_hook)
-
     async def query(self, attempt: Attempt) -> Answered:
         """What the effect's query says of an operation that was left in doubt (``effects.doubts``)."""
         if self._threads is None or self._fence is None or attempt.effect not in self._queries:
-            return Answered(Found.UNKNOWN)
+            return UNTOLD
         timeout_s = self._definitions[attempt.effect].timeout_ns / 1e9
         context = self._context(self._fence.token, self._fence.holder, attempt, timeout_s)
-        answer = await self._ask(self._threads, context, attempt)
-        if answer is None:
-            return Answered(Found.UNKNOWN)
-        if answer is False:
-            return Answered(Found.NOT_APPLIED)
-        return Answered(Found.APPLIED, self._encode(context, answer))
-
-    def _pass_fence(self, token: FencingToken, holder: str) -> None:
-        if check_fence(self.name, self._fence, self._cluster_id, token, holder):
-            self._fence = StoredFence(self.name, self._cluster_id, token, holder)
+        lookup = await self._ask(self._threads, context, attempt)
+        return Answered(lookup.found, lookup.result)
 
     # -- one attempt -------------------------------------------------------------------------------
 
-    async def _attempt(
-        self, threads: ThreadPoolExecutor, token: FencingToken, holder: str, attempt: Attempt
-    ) -> AttemptOutcome:
+    async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
+        threads = self._threads
+        if threads is None:
+            raise unavailable(self.name, "it is not open")
         handler = self._handlers.get(attempt.effect)
         if handler is None:
-            why = f"this node knows no effect {attempt.effect!r} of this resource"
-            return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
+            return unknown_effect(attempt)
         timeout_s = self._definitions[attempt.effect].timeout_ns / 1e9
         try:
             payload = _decode(attempt.payload)
         except values.InvalidValue as error:
-            return AttemptOutcome(AttemptStatus.FAILED, b"", f"payload: {error}", False)
+            return failed(f"payload: {error}")
         if not await self._earlier_call_ended(attempt.operation_id, timeout_s):
-            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", "an earlier attempt's handler is still running", False)
+            return unknown("an earlier attempt's handler is still running")
         context = self._context(token, holder, attempt, timeout_s)
         if self._horizon_ns and attempt.age_ns > self._horizon_ns:
-            known = await self._too_old(threads, context, attempt)
+            known = past_horizon(attempt, await self._ask(threads, context, attempt))
             if known is not None:
                 return known
         if self._revoked is not None and token <= self._revoked:
-            return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
+            return waits("")
         call = Call(handler, context, payload)
         self._calls[call] = token
         try:
             result = await call.run(threads, timeout_s, partial(self._track, attempt.operation_id))
         except Retryable as error:
-            return AttemptOutcome(AttemptStatus.RETRY, b"", error.message, False)
+            return again(error.message)
         except Permanent as error:
-            return AttemptOutcome(AttemptStatus.FAILED, b"", error.message, False)
+            return failed(error.message)
         except (Interrupted, HandlerCrashed) as error:
             if call.thread is not None and call.thread.cancelled():
                 why = f"all {self.concurrency} threads of the resource are busy"
-                return AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
+                return waits(why)
             # No answer, or one that nobody foresaw: the effect may have taken place. What follows
             # from that depends on the guarantee and is the dispatcher's to judge.
             if isinstance(error, HandlerCrashed):
                 context.log.warning("handler raised", exc_info=error.__cause__)
             if self.guarantee is Guarantee.NAKED:
                 # Applied is a fact. Not applied is none: what was sent may still be on its way.
-                answer = await self._ask(threads, context, attempt)
-                if answer is not None and answer is not False:
-                    return AttemptOutcome(AttemptStatus.SUCCEEDED, self._encode(context, answer), "", True)
-            return AttemptOutcome(AttemptStatus.UNKNOWN, b"", str(error), False)
+                lookup = await self._ask(threads, context, attempt)
+                if lookup.found is Found.APPLIED:
+                    return replayed(lookup.result)
+            return unknown(str(error))
         finally:
             del self._calls[call]
-        return AttemptOutcome(AttemptStatus.SUCCEEDED, self._encode(context, result), "", False)
+        return succeeded(self._encode(context, result))
 
     def _track(self, operation_id: str, thread: Future[Any]) -> None:
         self._on_threads[operation_id] = thread
@@ -265,32 +247,21 @@ class PythonResource:
             await asyncio.sleep(OVERRUN_POLL_S)
         return True
 
-    async def _too_old(
-        self, threads: ThreadPoolExecutor, context: EffectContext, attempt: Attempt
-    ) -> AttemptOutcome | None:
-        """What becomes of an attempt past the horizon; None where it was certainly not applied before."""
-        answer = await self._ask(threads, context, attempt)
-        if answer is False:
-            return None
-        if answer is not None:
-            return AttemptOutcome(AttemptStatus.SUCCEEDED, self._encode(context, answer), "", True)
-        hours = attempt.age_ns / 3_600_000_000_000
-        why = f"its first attempt was {hours:.1f} h ago, and the other side may have forgotten its key (horizon)"
-        return AttemptOutcome(AttemptStatus.DOUBT, b"", why, False)
-
-    async def _ask(self, threads: ThreadPoolExecutor, context: EffectContext, attempt: Attempt) -> Any:
-        """What the effect's query says; None where there is none, or where it does not answer."""
+    async def _ask(self, threads: ThreadPoolExecutor, context: EffectContext, attempt: Attempt) -> Lookup:
         query = self._queries.get(attempt.effect)
         if query is None:
-            return None
+            return Lookup()
         try:
             timeout_s = self._definitions[attempt.effect].timeout_ns / 1e9
-            return await Call(query, context, _decode(attempt.payload)).run(threads, timeout_s)
+            answer = await Call(query, context, _decode(attempt.payload)).run(threads, timeout_s)
         except FenceError:
             raise
         except Exception as error:
             context.log.warning("query raised", exc_info=error)
-            return None
+            return Lookup()
+        if answer is None or answer is False:
+            return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
+        return Lookup(Found.APPLIED, self._encode(context, answer))
 
     def _context(self, token: FencingToken, holder: str, attempt: Attempt, timeout_s: float) -> EffectContext:
         return EffectContext(
@@ -324,17 +295,13 @@ class PythonResource:
 
     # -- loading -----------------------------------------------------------------------------------
 
-    def _load(self) -> tuple[dict[str, Handler], dict[str, Handler], ClaimHook | None]:
-        found = self._definitions.items()
-        return (
-            {effect: self._function(f", effect {effect!r}: handler", each.handler) for effect, each in found},
-            {
-                effect: self._function(f", effect {effect!r}: handler", each.query)
-                for effect, each in found
-                if each.query
-            },
-            self._function(": claim hook", self._claim_hook) if self._claim_hook else None,
-        )
+    def _load(self) -> None:
+        for effect, each in self._definitions.items():
+            self._handlers[effect] = self._function(f", effect {effect!r}: handler", each.handler)
+            if each.query:
+                self._queries[effect] = self._function(f", effect {effect!r}: handler", each.query)
+        if self._claim_hook:
+            self._hook = self._function(": claim hook", self._claim_hook)
 
     def _function(self, what: str, function: str | Callable[..., Any]) -> Callable[..., Any]:
         if not isinstance(function, str):
@@ -342,13 +309,10 @@ class PythonResource:
         try:
             return load_handler(function)
         except ValueError as error:
-            raise self._error(what, function, str(error)) from error
-
-    def _error(self, what: str, function: str, why: str) -> ConfigurationError:
-        return ConfigurationError(
-            f"resource {self.name!r}{what} {function!r} cannot be used: {why}",
-            next_step="check the name, and that the module can be imported where the node runs (PYTHONPATH)",
-        )
+            raise ConfigurationError(
+                f"resource {self.name!r}{what} {function!r} cannot be used: {error}",
+                next_step="check the name, and that the module can be imported where the node runs (PYTHONPATH)",
+            ) from error
 
 
 def load_handler(handler: str) -> Handler:

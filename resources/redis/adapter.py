@@ -8,18 +8,28 @@ acknowledged, the fence with it, and the resource calls itself ``keyed`` and say
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any
 
-from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
-from ..common.asking import UNTOLD, answer, still_holds
-from ..common.ledger import StoredFence, check_fence, check_kept, check_release
-from ..common.outcomes import BEHIND, Known, failed, replay, succeeded, superseded, unknown_effect, waits
+from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence
+from ..common.adapter import LedgerAdapter, fence_of
+from ..common.asking import UNTOLD, answer
+from ..common.ledger import StoredFence, check_fence, check_kept, check_release, log_refusal
+from ..common.outcomes import (
+    BEHIND,
+    Known,
+    doubt,
+    failed,
+    replay,
+    replayed,
+    succeeded,
+    superseded,
+    unknown_effect,
+    waits,
+)
 from ..common.payload_template import NotBindable
 from . import script as script
 from .connection import RedisConnection
@@ -29,13 +39,8 @@ __all__ = ["RedisEffect", "RedisResource"]
 
 _log = get_logger(__name__)
 
-_SHA1S = {
-    text: hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
-    for text in (script.SCRIPT, script.QUERY, script.RELEASE)
-}
 
-
-class RedisResource:
+class RedisResource(LedgerAdapter):
     """A resource of kind ``redis`` (``raft.ports.Resource``).
 
     ``url`` is ``redis://user:password@host:port/database``, ``rediss://`` with TLS, or ``unix://path``.
@@ -46,8 +51,11 @@ class RedisResource:
     ``guarantee`` is what the server's settings allow, asked at every connection and every claim.
     """
 
-    kind: ClassVar[str] = "redis"
-    refusal_tells: ClassVar[bool] = True
+    kind = "redis"
+    no_modes = (
+        "Redis has no triggers that see other programs' writes",
+        "use ACL SETUSER to let only fencepost's user write the resource's keys",
+    )
 
     def __init__(
         self,
@@ -63,14 +71,9 @@ class RedisResource:
         answer_ns: int = 5_000_000_000,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        if not cluster_id:
-            raise ConfigurationError(f"resource {name!r} has no cluster id to fence by")
-        self.name = name
-        self.effects = frozenset(effects)
-        self.batch_limit = batch_limit
-        self.concurrency = 1  # The server runs one script at a time.
-        self._cluster_id = cluster_id
+        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
         self._forget_after_ns = forget_after_ns
+        self.dedupes_by_place = forget_after_ns > 0
         prefix = script.key_prefix(name)
         self._keys = [prefix + key for key in script.KEYS]
         self._templates = {
@@ -81,33 +84,14 @@ class RedisResource:
         self._connection = RedisConnection(
             name, url, connect_ns=connect_ns, answer_ns=answer_ns, assume_durable=assume_durable, undo_probes=probes
         )
-        self._time_ns = time_ns
-        self._claimed: FencingToken | None = None
-        self._holder = ""
-        """Who has claimed it."""
         self._lock = asyncio.Lock()
-        self._said = ""
-
-    @property
-    def guarantee(self) -> Guarantee:
-        return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
+        self._warned = ""
 
     @property
     def guarantee_reason(self) -> str:
-        """Why it is not ``fenced``; empty if it is."""
         if self._forget_after_ns:
             return "operations are forgotten after a while (forget_after)"
         return self._connection.shortfall
-
-    @property
-    def absence_is_final(self) -> bool:
-        """A server that may forget the fence may let in what a claim has barred, and one that forgets operations has
-        nothing to say about them."""
-        return self.guarantee is Guarantee.FENCED
-
-    @property
-    def dedupes_by_place(self) -> bool:
-        return self._forget_after_ns > 0
 
     # -- the port ------------------------------------------------------------------------------------
 
@@ -119,13 +103,13 @@ class RedisResource:
         """
         async with self._lock:
             await self._connection.open()
-            self._say()
+            self._warn()
 
-    def _say(self) -> None:
+    def _warn(self) -> None:
         reason = self.guarantee_reason
-        if reason and reason != self._said:
+        if reason and reason != self._warned:
             _log.warning("keyed, not fenced", resource=self.name, server=self._connection.place, reason=reason)
-        if self._connection.replicas and not reason and self._said != "replicas":
+        if self._connection.replicas and not reason and self._warned != "replicas":
             _log.warning(
                 "a failover to a replica may take back acknowledged effects, and the fence",
                 resource=self.name,
@@ -133,53 +117,42 @@ class RedisResource:
                 replicas=self._connection.replicas,
             )
             reason = "replicas"
-        self._said = reason
+        self._warned = reason
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock:
-            await self._connection.open()
-            try:
-                await self._connection.examine()
-            except BaseException as error:
-                await self._connection.drop()
-                raise self._connection.told(error, "cannot be asked", Outcome.RETRY) from error
-            self._say()
+            await self._connection.open(examine=True)
+            self._warn()
             stored, _ = await self._act(token, holder, None)
-            self._claimed, self._holder = token, holder
-        return None if stored is None else Fence(stored.token, stored.holder)
+            self._claimed.made(token, holder)
+        return fence_of(stored)
 
-    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        if len(attempts) > self.batch_limit:
-            raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         async with self._lock:
-            _, answers = await self._act(token, holder, [self._told(attempt) for attempt in attempts])
+            _, answers = await self._act(token, holder, [self._encode(attempt) for attempt in attempts])
         return [_outcome(attempt, *answer) for attempt, answer in zip(attempts, answers, strict=True)]
 
     async def query(self, attempt: Attempt) -> Answered:
         async with self._lock:
-            *fence, partial, record = await self._run(script.QUERY, self._keys[:2], [attempt.operation_id])
-            claimed, holder = self._claimed, self._holder
-        if claimed is None or not still_holds(self.name, self._stored(*fence), self._cluster_id, claimed, holder):
+            *fence, partial, record = await self._connection.evaluate(
+                script.QUERY, self._keys[:2], [attempt.operation_id]
+            )
+        claimed = self._claimed.held(self._stored(*fence))
+        if claimed is None:
             return UNTOLD
         if not record:
             return UNTOLD if partial or self._forget_after_ns else answer(attempt, None, claimed)
         kept = script.unpack(record)
         return answer(attempt, Known(kept[script.RECORD_DIGEST], result_json(kept[script.RECORD_RESULT])), claimed)
 
-    async def fence(self) -> Fence | None:
+    async def _read_fence(self) -> StoredFence | None:
         async with self._lock:
-            token, holder = await self._connection.act("HMGET", self._keys[0], "token", "holder")
-        return None if token is None else Fence(script.token_of(token), holder.decode())
-
-    async def foreign_fence(self) -> StoredFence | None:
-        async with self._lock:
-            stored = self._stored(*await self._connection.act("HMGET", self._keys[0], "cluster", "token", "holder"))
-        return stored if stored and stored.cluster != self._cluster_id else None
+            return self._stored(*await self._connection.act("HMGET", self._keys[0], "cluster", "token", "holder"))
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         words = [self._cluster_id, script.token_text(token), holder, str(self._time_ns()), owner]
         async with self._lock:
-            before = self._stored(*await self._run(script.RELEASE, self._keys, words))
+            before = self._stored(*await self._connection.evaluate(script.RELEASE, self._keys, words))
         return check_release(self.name, before, self._cluster_id, owner)
 
     async def close(self) -> None:
@@ -189,7 +162,7 @@ class RedisResource:
 
     # -- the script --------------------------------------------------------------------------------
 
-    def _told(self, attempt: Attempt) -> list[Any]:
+    def _encode(self, attempt: Attempt) -> list[Any]:
         """An attempt as the script takes it. What is wrong with it goes along: the fence speaks first, then dedupe."""
         commands: list[list[bytes]] = []
         status, error = b"", ""
@@ -216,47 +189,33 @@ class RedisResource:
             script.token_text(token),
             holder,
             str(now_ns),
-            "" if self._claimed is None else script.token_text(self._claimed),
+            "" if self._claimed.token is None else script.token_text(self._claimed.token),
             str((now_ns - self._forget_after_ns) // 1_000_000) if self._forget_after_ns else "",
             b"" if attempts is None else script.pack(attempts),
         ]
-        code, *fence, answers = await self._run(script.SCRIPT, self._keys, words)
+        code, *fence, answers = await self._connection.evaluate(script.SCRIPT, self._keys, words)
         stored = self._stored(*fence)
         if code != script.PASSED:
-            _log.warning("refused at the fence", resource=self.name, code=code.decode(), token=str(token))
+            log_refusal(self.name, code.decode(), token, len(attempts or ()))
             # The script has compared; the words and the kind of the refusal are the same for every resource.
             if code == script.FORGOTTEN:
-                check_kept(self.name, stored, self._claimed)
+                check_kept(self.name, stored, self._claimed.token)
             check_fence(self.name, stored, self._cluster_id, token, holder)
             raise AssertionError(f"the script of resource {self.name!r} answers {code!r} to {token} over {stored}")
-        return stored, [(status, value) for status, value in answers]
+        return stored, answers
 
     def _stored(self, cluster: bytes, token: bytes, holder: bytes) -> StoredFence | None:
         return StoredFence(self.name, cluster.decode(), script.token_of(token), holder.decode()) if token else None
-
-    async def _run(self, text: str, keys: list[str], words: list[Any]) -> Any:
-        arguments = [len(keys), *keys, *words]
-        try:
-            return await self._connection.act("EVALSHA", _SHA1S[text], *arguments)
-        except ResourceUnavailable:
-            raise
-        except Exception:  # The server does not have the script, or no longer: nothing was run.
-            return await self._connection.act("EVAL", text, *arguments)
 
 
 def _outcome(attempt: Attempt, status: bytes, value: bytes) -> AttemptOutcome:
     if status == script.APPLIED:
         return succeeded(result_json(value))
     if status == script.REPLAYED:
-        return AttemptOutcome(AttemptStatus.SUCCEEDED, result_json(value), "", True)
+        return replayed(result_json(value))
     if status == script.REUSED:
         return replay(attempt, Known(b"another", b""))
     if status == script.SUPERSEDED:
         return superseded(attempt, int(value[script.NUMBER_WIDTH :]))
-    if status == script.DOUBTFUL:
-        return AttemptOutcome(AttemptStatus.DOUBT, b"", value.decode(errors="replace"), False)
-    if status == script.FAILED:
-        return failed(value.decode(errors="replace"))
-    if status == script.WAITS:
-        return waits(value.decode(errors="replace"))
-    return BEHIND
+    why = value.decode(errors="replace")
+    return {script.DOUBTFUL: doubt(why), script.FAILED: failed(why), script.WAITS: waits(why)}.get(status, BEHIND)

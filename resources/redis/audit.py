@@ -32,7 +32,7 @@ async def read_ledger(url: str, resource: str) -> Ledger:
     return Ledger(
         fences=[]
         if stored[0] is None
-        else [StoredFence(resource, _text(stored[0]), token_of(stored[1]), _text(stored[2]))],
+        else [StoredFence(resource, stored[0].decode(), token_of(stored[1]), stored[2].decode())],
         claims=[_claim(place, resource, unpack(each)) for place, each in enumerate(claimed, 1)],
         operations=sorted(_operation(resource, key, unpack(each)) for key, each in applied.items()),
         refusals=[_refusal(place, resource, unpack(each)) for place, each in enumerate(refused, 1)],
@@ -41,7 +41,7 @@ async def read_ledger(url: str, resource: str) -> Ledger:
 
 def _claim(place: int, resource: str, row: list[Any]) -> ClaimRecord:
     token, holder, accepted_before, now = row
-    return ClaimRecord(place, resource, token_of(token), _text(holder), accepted_before, int(now))
+    return ClaimRecord(place, resource, token_of(token), holder.decode(), accepted_before, int(now))
 
 
 def _operation(resource: str, operation_id: bytes, row: list[Any]) -> AcceptedOperation:
@@ -49,12 +49,12 @@ def _operation(resource: str, operation_id: bytes, row: list[Any]) -> AcceptedOp
     return AcceptedOperation(
         accepted,
         resource,
-        _text(operation_id),
-        _text(effect),
-        _text(lane),
+        operation_id.decode(),
+        effect.decode(),
+        lane.decode(),
         int(index),
         token_of(token),
-        _text(holder),
+        holder.decode(),
         number,
         digest,
         result,
@@ -69,13 +69,9 @@ def _refusal(place: int, resource: str, row: list[Any]) -> Refusal:
         resource,
         int(now),
         token_of(token),
-        _text(holder),
+        holder.decode(),
         token_of(stored),
-        _text(stored_holder),
-        [_text(each) for each in operations],
-        _text(reason),
+        stored_holder.decode(),
+        [each.decode() for each in operations],
+        reason.decode(),
     )
-
-
-def _text(value: bytes) -> str:
-    return value.decode()

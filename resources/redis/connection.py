@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Sequence
+from functools import cache
 from typing import Any
-from urllib.parse import urlsplit
 
 from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ..common.errors import library, unavailable
+from ..common.server_url import place_of
 
 
 class RedisConnection:
@@ -31,35 +34,31 @@ class RedisConnection:
         self._assume_durable = assume_durable
         self._undo_probes = undo_probes
         self._connection: Any = None
-        self.place = _place(url)
+        self.place = place_of(url)
         """Where the server is, without the password."""
         self.shortfall = "the server has not been asked yet"
         """Why this server may lose an acknowledged write or apply half an effect; empty if it cannot."""
         self.replicas = 0
 
-    async def open(self) -> None:
-        """Connect and ask, if not connected. Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`."""
-        if self._connection is not None:
-            return
+    async def open(self, *, examine: bool = False) -> None:
+        """Connect if necessary. The server's settings are read then, or with ``examine``."""
         try:
-            self._connection = self._make()
-            async with asyncio.timeout(self._connect_s):
-                await self._connection.connect()
-            await self.examine()
+            if self._connection is None:
+                self._connection, examine = self._make(), True
+                async with asyncio.timeout(self._connect_s):
+                    await self._connection.connect()
+            if examine:
+                await self.examine()
         except BaseException as error:
             await self.drop()
-            raise self.told(error, "cannot be reached", Outcome.RETRY) from error
+            raise self._translate(error, "cannot be reached", Outcome.RETRY) from error
 
     def _make(self) -> Any:
-        try:
-            from redis.asyncio import ConnectionPool
-            from redis.asyncio.retry import Retry
-            from redis.backoff import NoBackoff
-        except ImportError as error:
-            raise ConfigurationError(
-                f"resource {self._name!r} is of kind redis, and the redis library is not installed",
-                next_step="pip install '/path/to/fencepost[redis]'",
-            ) from error
+        library(self._name, "redis", "redis")
+        from redis.asyncio import ConnectionPool
+        from redis.asyncio.retry import Retry
+        from redis.backoff import NoBackoff
+
         try:
             pool: Any = ConnectionPool.from_url(
                 self._url,
@@ -79,20 +78,18 @@ class RedisConnection:
 
     async def examine(self) -> None:
         """Ask the server what it is and how it keeps its data; sets ``shortfall``."""
-        told = await self._info()
-        if told.get("role") != "master":
-            raise ResourceUnavailable(
-                f"resource {self._name!r}: {self.place} is a replica and takes no writes",
-                next_step="name the primary in its url",
-                outcome=Outcome.RETRY,
+        info = await self._info()
+        if info.get("role") != "master":
+            raise unavailable(
+                self._name, f"{self.place} is a replica and takes no writes", "name the primary in its url"
             )
-        if told.get("cluster_enabled") == "1":
+        if info.get("cluster_enabled") == "1":
             raise ConfigurationError(
                 f"resource {self._name!r}: {self.place} is a node of a Redis Cluster, which is not supported",
                 next_step="use a server of its own for fenced data",
             )
-        self.replicas = int(told.get("connected_slaves", "0"))
-        self.shortfall = await self._shortfall(told) or await self._cannot_undo()
+        self.replicas = int(info.get("connected_slaves", "0"))
+        self.shortfall = await self._shortfall(info) or await self._cannot_undo()
 
     async def _info(self) -> dict[str, str]:
         text = (await self.call("INFO")).decode(errors="replace")
@@ -174,9 +171,17 @@ class RedisConnection:
                 raise
             await self.drop()
             outcome = Outcome.RETRY if _is_answer(error) else Outcome.UNKNOWN
-            raise self.told(error, "fails", outcome) from error
+            raise self._translate(error, "fails", outcome) from error
 
-    def told(self, error: BaseException, what: str, outcome: Outcome) -> BaseException:
+    async def evaluate(self, script: str, keys: list[str], words: list[Any]) -> Any:
+        from redis.exceptions import ResponseError
+
+        try:
+            return await self.act("EVALSHA", _sha1(script), len(keys), *keys, *words)
+        except ResponseError:  # The server does not have the script, so nothing was executed.
+            return await self.act("EVAL", script, len(keys), *keys, *words)
+
+    def _translate(self, error: BaseException, what: str, outcome: Outcome) -> BaseException:
         """Cancellation and our own errors as they are; the rest in our words, without the password."""
         if isinstance(error, ConfigurationError | ResourceUnavailable) or not isinstance(error, Exception):
             return error
@@ -189,10 +194,8 @@ class RedisConnection:
                 f"resource {self._name!r}: {self.place} refuses the connection: {why}",
                 next_step=f"check url or url_env under [resources.{self._name}]",
             )
-        return ResourceUnavailable(
-            f"resource {self._name!r}: {self.place} {what}: {why}",
-            next_step="check the server and the way to it",
-            outcome=outcome,
+        return unavailable(
+            self._name, f"{self.place} {what}: {why}", "check the server and the way to it", outcome=outcome
         )
 
     async def drop(self) -> None:
@@ -209,10 +212,6 @@ def _is_answer(error: BaseException) -> bool:
     return isinstance(error, ResponseError) and not isinstance(error, Lost)
 
 
-def _place(url: str) -> str:
-    try:
-        parts = urlsplit(url)
-        where = parts.netloc.rpartition("@")[2]
-    except ValueError:
-        return "the server"
-    return f"{where}{parts.path}" if where or parts.path else "the server"
+@cache
+def _sha1(script: str) -> str:
+    return hashlib.sha1(script.encode(), usedforsecurity=False).hexdigest()

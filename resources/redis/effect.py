@@ -5,12 +5,13 @@ from __future__ import annotations
 import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ...raft.values import encode
 from ..common import payload_template
+from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.payload_escaping import document
 from ..common.payload_template import Escape, NotBindable, Slot, Values
@@ -45,19 +46,12 @@ class Template:
     """An effect's commands. Raises :class:`ConfigurationError` for those that can never work."""
 
     def __init__(self, resource: str, effect: str, commands: Sequence[Sequence[str]]) -> None:
-        self._resource = resource
-        self._effect = effect
+        self._error = partial(unusable, resource, effect, "commands are")
         if not commands:
             raise self._error("there is no command")
         self._commands = [self._parse(words) for words in commands]
         self.undo_commands = {needed for words in commands[:-1] for needed in undo_commands(words[0].upper())}
         """What the server must allow so that a failed effect can be rolled back."""
-
-    def _error(self, why: str) -> ConfigurationError:
-        return ConfigurationError(
-            f"resource {self._resource!r}, effect {self._effect!r}: the commands are not usable: {why}",
-            next_step=f"correct commands under [resources.{self._resource}.effects.{self._effect}]",
-        )
 
     def _parse(self, words: Sequence[str]) -> list[payload_template.Template]:
         shown = " ".join(words)

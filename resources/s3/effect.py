@@ -10,14 +10,11 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ...raft.values import encode, parse
+from ..common.errors import unusable
 from ..common.payload_escaping import document
 from ..common.payload_template import NotBindable, Template, Values
-
-OPERATIONS = {"set": 3, "append": 3, "add": 3, "at-least": 3, "delete": 2}
-"""How many words each takes, its own among them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,15 +35,12 @@ class Step:
     def __init__(self, resource: str, effect: str, words: Sequence[str]) -> None:
         try:
             self._operation = words[0] if words else ""
-            if OPERATIONS.get(self._operation) != len(words):
-                raise ValueError(f"{' '.join(words)!r} is not one of {', '.join(OPERATIONS)} with a key and a value")
+            if self._operation not in _ACTIONS or len(words) != (2 if self._operation == "delete" else 3):
+                raise ValueError(f"{' '.join(words)!r} is not one of {', '.join(_ACTIONS)} with a key and a value")
             self._key = Template(words[1])
             self._value = Template(words[2], document()) if len(words) == 3 else None
         except ValueError as error:
-            raise ConfigurationError(
-                f"resource {resource!r}, effect {effect!r}: the steps are not usable: {error}",
-                next_step=f"correct steps under [resources.{resource}.effects.{effect}]",
-            ) from error
+            raise unusable(resource, effect, "steps are", error) from error
 
     @property
     def grows(self) -> bool:

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlsplit
 from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
 from ..common.compare_and_set import AnswerLost, Conflict, Versioned
+from ..common.errors import unavailable
 from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply, retry_after_ns
 from .signature import Credentials, signed
 
@@ -53,14 +54,18 @@ class S3Object:
         name: str,
         place: S3Place,
         credentials: Credentials,
-        client: HttpClient,
+        connect_ns: int,
+        answer_ns: int,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         self._name = name
         self._url = place.url
         self._region = place.region
         self._credentials = credentials
-        self._client = client
+        # The size limit is generous, so that an object that has outgrown object_max can still be read.
+        self.client = HttpClient(
+            name, "s3", place.url, connect_ns=connect_ns, answer_ns=answer_ns, connections=2, body_bytes_max=64 << 20
+        )
         self._time_ns = time_ns
         self.tested = False
         self.shortfall = ""
@@ -169,18 +174,14 @@ class S3Object:
             now_ns=self._time_ns(),
         )
         try:
-            return await self._client.request(method, self._url + beside, headers=all_headers, content=data or None)
+            return await self.client.request(method, self._url + beside, headers=all_headers, content=data or None)
         except NotSent as error:
             raise self._unreachable("cannot be reached", error) from error
         except NoAnswer as error:
             raise AnswerLost(str(error)) from error
 
     def _unreachable(self, what: str, error: Exception) -> ResourceUnavailable:
-        return ResourceUnavailable(
-            f"resource {self._name!r}: {self._url} {what}: {error}",
-            next_step="check the store and the way to it",
-            outcome=Outcome.RETRY,
-        )
+        return unavailable(self._name, f"{self._url} {what}: {error}", "check the store and the way to it")
 
     def _unavailable(self, reply: Reply, hint: str = "") -> ResourceUnavailable:
         message = _MESSAGE.search(reply.body)

@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from collections.abc import Mapping, Sequence
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.core.token import FencingToken
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
-from ..common.outcomes import BEHIND, Known, failed, replay, succeeded, superseded, unknown_effect, waits
+from ...raft.ports import Attempt, AttemptOutcome
+from ..common.decisions import Decisions
+from ..common.outcomes import (
+    again,
+    failed,
+    succeeded,
+    unknown_effect,
+    waits,
+)
+from ..common.payload_template import NotBindable
 from ..common.sql_ledger import Again
-from ..common.sql_values import NotBindable
 from .connection import primary_code
 from .effect import Statement, TableMissing
+
+STEPS_PER_CHECK = 100_000
+"""Virtual machine instructions between checks of the time limit: a few milliseconds."""
 
 _DEFINITE = (
     sqlite3.IntegrityError,  # A constraint.
@@ -36,53 +46,32 @@ class Batch:
     savepoint and fails alone.
     """
 
-    def __init__(self, attempts: Sequence[Attempt], statements: Mapping[str, Statement], *, careful: bool) -> None:
+    def __init__(self, attempts: Sequence[Attempt], statements: Mapping[str, Statement], statement_ns: int) -> None:
         self.attempts = attempts
-        self.careful = careful
-        self.outcomes: list[AttemptOutcome] = []
-        self.applied: list[tuple[Attempt, bytes]] = []
-        """What was applied in this transaction, in order, with its result."""
-        self.lanes: dict[str, tuple[int, int]] = {}
-        """How far it moved each lane: (incarnation, log index)."""
+        self.careful = False
         self._statements = statements
+        self._statement_ns = statement_ns
+        self._deadline_ns = 0
         self._decided: dict[int, AttemptOutcome] = {}
-        """Attempts that took the whole transaction down with them, by position."""
+        """Attempts that aborted the whole transaction, by position."""
 
-    def run(
-        self,
-        connection: sqlite3.Connection,
-        token: FencingToken,
-        known: dict[str, Known],
-        lanes: Mapping[str, tuple[int, int]],
-    ) -> None:
-        """Raises :class:`Again`, or an ``OperationalError`` that is about the file and no attempt."""
-        self.outcomes, self.applied, self.lanes = [], [], {}
-        blocked: set[str] = set()
-        for position, attempt in enumerate(self.attempts):
-            lane = attempt.lane
-            if lane and lane in blocked:
-                self.outcomes.append(BEHIND)
-                continue
-            before = known.get(attempt.operation_id)
-            if before is not None:
-                outcome = replay(attempt, before)
-            else:
-                place = (token.incarnation, attempt.index)
-                mark = (self.lanes.get(lane) or lanes.get(lane)) if lane else None
-                if mark is not None and place <= mark:
-                    outcome = superseded(attempt, mark[1])
-                elif position in self._decided:
-                    outcome = self._decided[position]
-                else:
-                    outcome = self._attempt(connection, position, attempt)
-                    if outcome.status is AttemptStatus.SUCCEEDED:
-                        known[attempt.operation_id] = Known(attempt.digest, outcome.result)
-                        self.applied.append((attempt, outcome.result))
-                        if lane:
-                            self.lanes[lane] = place
-            self.outcomes.append(outcome)
-            if lane and outcome.status is not AttemptStatus.SUCCEEDED:
-                blocked.add(lane)
+    def run(self, connection: sqlite3.Connection, decisions: Decisions) -> None:
+        """Raises :class:`Again`, or an ``OperationalError`` that is about the file and not about an attempt."""
+        connection.set_progress_handler(self._is_overdue, STEPS_PER_CHECK)
+        try:
+            for position, attempt in enumerate(self.attempts):
+                if decisions.is_due(position):
+                    self._deadline_ns = 0
+                    outcome = self._decided.get(position) or self._attempt(connection, position, attempt)
+                    decisions.decide(position, outcome)
+        finally:
+            connection.set_progress_handler(None, 0)
+
+    def _is_overdue(self) -> bool:
+        """A statement's clock starts at its first check, so quick statements never read it."""
+        now_ns = time.monotonic_ns()
+        self._deadline_ns = self._deadline_ns or now_ns + self._statement_ns
+        return now_ns > self._deadline_ns
 
     def _attempt(self, connection: sqlite3.Connection, position: int, attempt: Attempt) -> AttemptOutcome:
         statement = self._statements.get(attempt.effect)
@@ -97,40 +86,36 @@ class Batch:
         except (TableMissing, ConfigurationError) as error:
             # Never failed for it: the table may be created, the configuration be corrected.
             return waits(str(error))
+        if self.careful:
+            connection.execute("SAVEPOINT attempt")
+        try:
+            outcome = succeeded(statement.run(connection, parameters))
+        except (sqlite3.OperationalError, *_DEFINITE) as error:
+            outcome = self._undo(connection, position, statement, error)
+        if self.careful:
+            connection.execute("RELEASE attempt")
+        return outcome
+
+    def _undo(
+        self, connection: sqlite3.Connection, position: int, statement: Statement, error: Exception
+    ) -> AttemptOutcome:
+        """Roll back the attempt that raised ``error`` and return its outcome."""
+        if primary_code(error) == sqlite3.SQLITE_INTERRUPT:
+            self._decided[position] = again(f"interrupted after {self._statement_ns / 1e9:g} s (statement_timeout)")
+            raise Again from error
         if not self.careful:
-            try:
-                return succeeded(statement.run(connection, parameters))
-            except (sqlite3.Error, OverflowError, MemoryError, UnicodeError, NotBindable) as error:
-                raise Again from error
-        connection.execute("SAVEPOINT attempt")
-        try:
-            result = statement.run(connection, parameters)
-        except sqlite3.OperationalError as error:
-            # 0: the sqlite3 module could not decode a returned string.
-            if primary_code(error) not in (0, sqlite3.SQLITE_ERROR):
-                raise  # Locked, full, broken: about the file.
-            self._undo(connection, position, failed(error))
-            return self._why(connection, statement, error)
-        except _DEFINITE as error:
-            self._undo(connection, position, failed(error))
-            return failed(error)
-        connection.execute("RELEASE attempt")
-        return succeeded(result)
-
-    def _undo(self, connection: sqlite3.Connection, position: int, outcome: AttemptOutcome) -> None:
+            raise Again from error
+        # Code 0: the sqlite3 module could not decode a returned string.
+        if not isinstance(error, _DEFINITE) and primary_code(error) not in (0, sqlite3.SQLITE_ERROR):
+            raise error  # The file is locked, full or damaged.
         if not connection.in_transaction:
-            # INSERT OR ROLLBACK, or a trigger that raises ROLLBACK, has ended the transaction and
-            # taken the fence and every attempt before it along. It is left out of the next round.
-            self._decided[position] = outcome
-            raise Again
+            # INSERT OR ROLLBACK, or a trigger, rolled back the whole transaction. Skip it in the next round.
+            self._decided[position] = failed(error)
+            raise Again from error
         connection.execute("ROLLBACK TO attempt")
-        connection.execute("RELEASE attempt")
-
-    @staticmethod
-    def _why(connection: sqlite3.Connection, statement: Statement, error: sqlite3.Error) -> AttemptOutcome:
-        """Whether a statement failed for its data, or because its table is gone (it waits for that)."""
-        try:
-            statement.check_again(connection)
-        except (TableMissing, ConfigurationError) as missing:
-            return waits(str(missing))
+        if not isinstance(error, _DEFINITE):
+            try:
+                statement.check(connection)
+            except (TableMissing, ConfigurationError) as missing:
+                return waits(str(missing))
         return failed(error)

@@ -14,10 +14,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
-from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable, StorageFormatUnknown
+from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
+from ..common.errors import misconfigured
 from ..common.outcomes import failed
-from ..common.sql_ledger import BatchRefused
+from ..common.sql_ledger import BatchRefused, check_format, schema_error
 from .guard import FORMAT as GUARD_FORMAT
 from .guard import MESSAGE as GUARD_MESSAGE
 from .guard import SCHEMA as GUARD_SCHEMA
@@ -61,9 +62,8 @@ class SqliteConnection:
         if self._connection is not None:
             return self._connection
         if not self._path.parent.is_dir():
-            raise ConfigurationError(
-                f"resource {self._name!r}: the directory {self._path.parent} does not exist",
-                next_step=f"mkdir -p {self._path.parent}",
+            raise misconfigured(
+                self._name, f"the directory {self._path.parent} does not exist", f"mkdir -p {self._path.parent}"
             )
         # Never made anew once it was there: an empty ledger has forgotten its fence (rule 5).
         uri = f"file:{quote(str(self._path))}?mode={'rwc' if create else 'rw'}"
@@ -75,7 +75,8 @@ class SqliteConnection:
             self._prepare(connection)
             file = self._file_now()
         except BaseException:
-            connection.close()
+            with contextlib.suppress(sqlite3.Error), contextlib.closing(connection):
+                connection.rollback()
             raise
         if file != self._file:
             self._file = file
@@ -91,12 +92,11 @@ class SqliteConnection:
                 connection.execute("PRAGMA foreign_keys=ON")
             self._write_ahead(connection)
             connection.execute("BEGIN IMMEDIATE")
-            with _rolled_back_on_error(connection):
-                self._check_format(connection)
-                for statement in (*SCHEMA, *GUARD_SCHEMA):
-                    connection.execute(statement)
-                connection.execute(WRITE_FORMAT, (SCHEMA_VERSION,))
-                connection.execute("COMMIT")
+            self._check_format(connection)
+            for statement in (*SCHEMA, *GUARD_SCHEMA):
+                connection.execute(statement)
+            connection.execute(WRITE_FORMAT, (SCHEMA_VERSION,))
+            connection.execute("COMMIT")
             if self._schema:
                 self._run_schema(connection)
             self._check_settings(connection)
@@ -146,94 +146,49 @@ class SqliteConnection:
                 time.sleep(0.02)
 
     def _check_format(self, connection: sqlite3.Connection) -> None:
-        if not connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'fencepost_format'").fetchone():
-            return
-        (version,) = connection.execute(READ_FORMAT).fetchone()
-        if version is not None and version > GUARD_FORMAT:
-            raise StorageFormatUnknown(
-                f"resource {self._name!r}: {self._path} has tables of format {version}; "
-                f"this version knows {GUARD_FORMAT}",
-                next_step="install the version that wrote it",
-            )
+        if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'fencepost_format'").fetchone():
+            check_format(self._name, self._path, connection.execute(READ_FORMAT).fetchone()[0], GUARD_FORMAT)
 
     def _run_schema(self, connection: sqlite3.Connection) -> None:
         try:
             connection.executescript(self._schema)
         except sqlite3.Error as error:
             if primary_code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-                raise self.unavailable(error, "cannot be prepared", outcome=Outcome.RETRY) from error
-            if str(error).startswith(GUARD_MESSAGE):
-                raise ConfigurationError(
-                    f"resource {self._name!r}: its schema writes rows without a token, and its fence is enforced",
-                    next_step=f"take what puts rows in out of schema under [resources.{self._name}]",
-                ) from error
-            raise ConfigurationError(
-                f"resource {self._name!r}: its schema fails: {error}",
-                next_step=f"correct schema under [resources.{self._name}]; it runs at every start, "
-                "so it must hold where the tables are there already (CREATE TABLE IF NOT EXISTS)",
-            ) from error
+                raise
+            raise schema_error(self._name, error, by_guard=str(error).startswith(GUARD_MESSAGE)) from error
         finally:
-            if connection.in_transaction:
-                connection.execute("ROLLBACK")
+            connection.rollback()
 
     # -- using -------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def transaction(self) -> Iterator[sqlite3.Connection]:
-        """``BEGIN IMMEDIATE`` … ``COMMIT``; rolled back on any error.
+    def transaction(self, *, write: bool = True) -> Iterator[sqlite3.Connection]:
+        """``BEGIN IMMEDIATE`` … ``COMMIT``; rolled back on any error. Without ``write`` it reads a snapshot.
 
         Raises :class:`ResourceUnavailable`, with outcome ``retry`` where certainly nothing was
         applied and ``unknown`` where the commit itself failed, and :class:`BatchRefused`.
         """
         connection = self.open(create=False)
+        what, committing = "gives no write lock" if write else "cannot be read", False
         try:
-            connection.execute("BEGIN IMMEDIATE")
+            connection.execute("BEGIN IMMEDIATE" if write else "BEGIN")
+            what = "fails"
+            self._check_file()  # Under the lock, so that no effect goes into a replaced file.
+            yield connection
+            what, committing = "failed to commit", write
+            connection.execute("COMMIT")
         except sqlite3.Error as error:
-            self._distrust(error)
-            raise self.unavailable(error, "gives no write lock", outcome=Outcome.RETRY) from error
-        try:
-            with _rolled_back_on_error(connection):
-                # Under the lock: an effect must not go into a file that nobody will look at.
-                self._check_file()
-                yield connection
-        except sqlite3.Error as error:
-            self._distrust(error)
-            raise self.unavailable(error, "fails", outcome=Outcome.RETRY) from error
+            if committing and isinstance(error, sqlite3.IntegrityError):
+                raise BatchRefused(failed(error)) from error
+            if committing or primary_code(error) not in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+                self.drop()
+            raise self.unavailable(error, what, outcome=Outcome.UNKNOWN if committing else Outcome.RETRY) from error
         except ResourceUnavailable:
             self.drop()
             raise
-        self._commit(connection)
-
-    @contextlib.contextmanager
-    def snapshot(self) -> Iterator[sqlite3.Connection]:
-        """For reading the file that the path names now, as it stands at one moment. Raises
-        :class:`ResourceUnavailable`."""
-        connection = self.open(create=False)
-        try:
-            connection.execute("BEGIN")
-            with _rolled_back_on_error(connection):
-                self._check_file()
-                yield connection
-            connection.execute("COMMIT")
-        except sqlite3.Error as error:
-            self.drop()
-            raise self.unavailable(error, "cannot be read", outcome=Outcome.RETRY) from error
-        except ResourceUnavailable:
-            self.drop()
-            raise
-
-    def _commit(self, connection: sqlite3.Connection) -> None:
-        try:
-            connection.execute("COMMIT")
-        except sqlite3.IntegrityError as error:
-            connection.execute("ROLLBACK")
-            raise BatchRefused(failed(error)) from error
-        except sqlite3.Error as error:
-            # The write may or may not have reached the disk: only the ledger itself can say.
+        finally:
             with contextlib.suppress(sqlite3.Error):
-                connection.execute("ROLLBACK")
-            self.drop()
-            raise self.unavailable(error, "failed to commit", outcome=Outcome.UNKNOWN) from error
+                connection.rollback()
 
     def _file_now(self) -> tuple[int, int]:
         try:
@@ -254,11 +209,6 @@ class SqliteConnection:
                 outcome=Outcome.RETRY,
             )
 
-    def _distrust(self, error: sqlite3.Error) -> None:
-        """Drop the connection unless the error says no more than that somebody else is writing."""
-        if primary_code(error) not in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-            self.drop()
-
     def unavailable(self, error: sqlite3.Error, what: str, *, outcome: Outcome) -> FencepostError:
         busy = primary_code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
         waited = f" after {self._busy_timeout_ms} ms" if busy else ""
@@ -271,8 +221,8 @@ class SqliteConnection:
     def drop(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            with contextlib.suppress(sqlite3.Error):
-                connection.close()
+            with contextlib.suppress(sqlite3.Error), contextlib.closing(connection):
+                connection.rollback()  # An unfinished cursor would delay the close and keep the lock.
 
 
 def _file_system(path: Path) -> str:
@@ -284,17 +234,6 @@ def _file_system(path: Path) -> str:
     types = {Path(mount[1].replace("\\040", " ")): mount[2] for mount in mounts}
     path = path.resolve()
     return next((types[each] for each in (path, *path.parents) if each in types), "")
-
-
-@contextlib.contextmanager
-def _rolled_back_on_error(connection: sqlite3.Connection) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        if connection.in_transaction:
-            with contextlib.suppress(sqlite3.Error):
-                connection.execute("ROLLBACK")
-        raise
 
 
 def primary_code(error: BaseException) -> int:

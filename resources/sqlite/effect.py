@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import re
 import sqlite3
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
-from ..common.sql_values import parameters_of, result_of, unusable
+from ..common.errors import unusable
+from ..common.sql_values import parameters_of, result_of
 from .guard import GUARD_PREFIX
 from .tables import TABLE_PREFIX
 from .values import check_stored, fit, is_long_number
@@ -56,18 +56,13 @@ class Statement:
     def checked(self) -> bool:
         return self._names is not None
 
-    def check_again(self, connection: sqlite3.Connection) -> None:
-        self._names = None
-        self.check(connection)
-
     def check(self, connection: sqlite3.Connection) -> None:
         """Compile the statement without running it.
 
         Raises :class:`ConfigurationError` if it can never work, :class:`TableMissing` if what it
         names does not exist yet: a table may be created later, and until then commands wait.
         """
-        if self._names is not None:
-            return
+        self._names = None
         first = _FIRST_WORD.match(self.sql)
         if first is None or first[1].upper() not in _STATEMENTS:
             # Anything else could end the transaction that fence, dedupe and effect share.
@@ -82,10 +77,10 @@ class Statement:
                 raise TableMissing(str(error)) from error
             raise self._error(str(error)) from error
         except (sqlite3.DatabaseError, sqlite3.Warning) as error:
-            raise self._error(_in_our_words(error)) from error
+            raise self._error(_explain(error)) from error
         finally:
             connection.set_authorizer(None)
-        self._names = names.found
+        self._names = list(names)
         self.tables = frozenset(authorizer.written)
         self._showing_rows = ""
         for joint in ("RETURNING", ",") if self.tables and first[1].upper() != "DELETE" else ():
@@ -96,7 +91,7 @@ class Statement:
                 break
 
     def _error(self, why: str) -> ConfigurationError:
-        return unusable(self.resource, self.effect, self.sql, why)
+        return unusable(self.resource, self.effect, "SQL is", why, self.sql.strip())
 
     def bind(self, attempt: Attempt) -> dict[str, Any]:
         """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""
@@ -133,13 +128,8 @@ def _count(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bytes:
 class _Names(dict[str, None]):
     """Stands in for parameters while a statement is compiled, and learns their names."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.found: list[str] = []
-
     def __missing__(self, name: str) -> None:
-        if name not in self.found:
-            self.found.append(name)
+        self[name] = None
 
 
 class _Authorizer:
@@ -161,7 +151,7 @@ class _Authorizer:
         return sqlite3.SQLITE_OK if trigger is not None and trigger.startswith(GUARD_PREFIX) else sqlite3.SQLITE_DENY
 
 
-def _in_our_words(error: Exception) -> str:
+def _explain(error: Exception) -> str:
     text = str(error)
     if "one statement at a time" in text:
         return "it is more than one statement (a trigger can do the rest)"
@@ -170,14 +160,3 @@ def _in_our_words(error: Exception) -> str:
     if "not authorized" in text:
         return f"it writes to a table of fencepost's own ({TABLE_PREFIX}…)"
     return text
-
-
-def check_all(connection: sqlite3.Connection, statements: Iterable[Statement]) -> dict[str, str]:
-    """Check every statement. Returns, by effect, what is not there yet; raises ConfigurationError."""
-    missing: dict[str, str] = {}
-    for statement in statements:
-        try:
-            statement.check(connection)
-        except TableMissing as error:
-            missing[statement.effect] = str(error)
-    return missing

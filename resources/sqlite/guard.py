@@ -60,7 +60,6 @@ class Guard:
 
     def __init__(self, resource: str) -> None:
         self._resource = resource
-        self._wanted: frozenset[str] = frozenset()
         self._stands_for: frozenset[str] | None = None
         """Tables whose guards this process has seen or made, since the last claim."""
         self.seen = OFF
@@ -83,7 +82,7 @@ class Guard:
         report = self.read(connection)
         if report.mode is FenceMode.OFF:
             return report
-        guarded = self._guarded(connection)
+        guarded = sorted(name for (name,) in connection.execute(_GUARDS, (f"resource = {_text(self._resource)}",)))
         self.seen = report._replace(guarded=guarded, unguarded=sorted(set(tables) - set(guarded)))
         return self.seen
 
@@ -120,12 +119,7 @@ class Guard:
             for verb in ("INSERT", "UPDATE", "DELETE"):
                 connection.execute(self._trigger(table, verb))
         self._stands_for = tables
-        guarded = self._guarded(connection)
-        self.seen = self.seen._replace(guarded=guarded, unguarded=sorted(tables - set(guarded)))
-
-    def _guarded(self, connection: sqlite3.Connection) -> list[str]:
-        rows = connection.execute(_GUARDS, (f"resource = {_text(self._resource)}",))
-        return sorted(name for (name,) in rows)
+        self.report(connection, tables)
 
     def _trigger(self, table: str, verb: str) -> str:
         """BEFORE, so that what is refused has not been looked at by any other trigger of the table."""

@@ -14,8 +14,8 @@ from ...raft.ports import Guarantee, Resource
 from ..common.audit import read_ledger
 from ..common.ledger import Ledger
 from ..common.registration import Finding, ResourceSettings
-from ..common.settings import BOOL, PATH, PAUSE, SQL, count, setting
-from .adapter import SqliteResource
+from ..common.settings import BOOL, DURATION, PATH, PAUSE, SQL, count, setting
+from .adapter import STATEMENT_NS, SqliteResource
 from .effect import SqliteEffect, Statement, TableMissing
 
 
@@ -37,6 +37,9 @@ class Settings(ResourceSettings):
     foreign_keys: bool = setting(
         "foreign_keys", BOOL, "enforce foreign keys, which SQLite does not by default", default=False
     )
+    statement_timeout_ns: int = setting(
+        "statement_timeout", DURATION, "time limit for one statement", default=STATEMENT_NS
+    )
     batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=512)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
@@ -47,6 +50,7 @@ class Settings(ResourceSettings):
             cluster_id=cluster_id,
             schema=self.schema,
             foreign_keys=self.foreign_keys,
+            statement_ns=self.statement_timeout_ns,
             batch_limit=self.batch_limit,
         )
 

@@ -98,17 +98,10 @@ RELEASE = (
 READ_OPERATION = "SELECT operation_id, digest, result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 READ_OPERATIONS = """SELECT operation_id, digest, result FROM fencepost_operations
     WHERE operation_id IN (SELECT value FROM json_each(?)) AND resource = ?"""
-_OPERATION_COLUMNS = (
-    "resource, operation_id, digest, effect, lane, log_index, incarnation, term, holder, attempt, result, applied_ns"
-)
-_OPERATION_PLACES = "(" + ", ".join("?" * (_OPERATION_COLUMNS.count(",") + 1)) + ")"
-WRITE_OPERATIONS = tuple(
-    (
-        count,
-        f"INSERT INTO fencepost_operations ({_OPERATION_COLUMNS}) VALUES {', '.join([_OPERATION_PLACES] * count)}",
-    )
-    for count in (64, 16, 4, 1)
-)
+_INSERT = """INSERT INTO fencepost_operations (
+        resource, incarnation, term, holder, applied_ns, operation_id, digest, effect, lane, log_index, attempt, result
+    ) SELECT ?, ?, ?, ?, ?, * FROM (VALUES {})"""
+WRITE_OPERATIONS = [(count, _INSERT.format(", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * count))) for count in (64, 16, 4, 1)]
 """One statement for many rows, by how many. The sqlite3 module lets go of the interpreter at every
 statement, and gets it back only when the node's loop has had its turn: a statement a row would make a
 transaction as long as the node is busy. Few sizes, so that all of them stay prepared."""
@@ -124,7 +117,7 @@ WRITE_LANE = """INSERT INTO fencepost_lanes (resource, lane, incarnation, log_in
 
 WRITE_REFUSAL = """INSERT INTO fencepost_refusals (
         resource, refused_ns, incarnation, term, holder, stored_incarnation, stored_term, stored_holder,
-        operation_count, operations, reason
+        operations, reason, operation_count
     ) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"""
 FORGET_REFUSALS = f"""DELETE FROM fencepost_refusals
     WHERE sequence <= (SELECT max(sequence) FROM fencepost_refusals) - {REFUSALS_KEPT}"""

@@ -34,15 +34,15 @@ from ...raft.logs import get_logger
 from ...raft.ports import FenceMode
 from ...resources.common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
+from ...resources.http.proxied import PROXY_HEADER
 from ...transport.http_problem import HttpAnswer, json_answer, problem_of
 from ...transport.http_server import HttpRequest
 from .marks import Bearer, Marks, MarkState, Stored
+from .settings import ProxySettings
 from .writer import Writer
 
 _LOG = get_logger("fencepost.proxy")
 
-PROXY_HEADER = "X-Fencepost-Proxy"
-"""Only on answers of the proxy's own: the code of what it says. The API's own are never taken for one of these."""
 OWN_PATH = "/.fencepost/"
 """What is asked of the proxy itself. Never passed on."""
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -63,26 +63,14 @@ _NO_ANSWER = "it was sent, and no whole answer came: the API may have done it, o
 class FencedProxy:
     """The handler of an ``HttpServer``."""
 
-    def __init__(
-        self,
-        marks: Marks,
-        client: HttpClient,
-        *,
-        upstream: str,
-        upstream_keyed: bool,
-        horizon_ns: int,
-        answer_bytes_max: int,
-        authorization: str = "",
-        time_ns: Callable[[], int] = time.time_ns,
-    ) -> None:
+    def __init__(self, marks: Marks, client: HttpClient, settings: ProxySettings, authorization: str = "") -> None:
         self._marks = marks
         self._client = client
-        self._upstream = upstream.rstrip("/")
-        self._keyed = upstream_keyed
-        self._again_ns = horizon_ns if upstream_keyed else 0
-        self._answer_bytes_max = answer_bytes_max
+        self._upstream = settings.upstream.rstrip("/")
+        self._keyed = settings.upstream_keyed
+        self._again_ns = settings.horizon_ns if self._keyed else 0
+        self._answer_bytes_max = settings.answer_bytes_max
         self._authorization = authorization
-        self._time_ns = time_ns
         self._durably = Writer(marks)
         self._under_way: dict[asyncio.Future[None], FencingToken] = {}
         self._sent: set[str] = set()
@@ -131,7 +119,7 @@ class FencedProxy:
             bearer = _bearer(request)
             if bearer is None:
                 raise TokenMissing("a claim shows a token")
-            before = await self._durably(lambda: self._marks.claim(bearer, self._time_ns()))
+            before = await self._durably(lambda: self._marks.claim(bearer, time.time_ns()))
             await self._after_lower(bearer.token)
             counts = await self._durably(self._marks.counts)
             _LOG.info("fence claimed", token=str(bearer.token), holder=bearer.holder)
@@ -141,7 +129,7 @@ class FencedProxy:
                     "upstream_keyed": self._keyed,
                     "mode": self._marks.mode.value,
                     **counts,
-                    "previous": None if previous is None else _dotted(previous.token),
+                    "previous": None if previous is None else str(previous.token),
                     "previous_holder": "" if previous is None else previous.holder,
                 }
             )
@@ -167,7 +155,7 @@ class FencedProxy:
                     f"{request.method} changes something, and shows no token",
                     next_step="send X-Fencepost-Cluster, X-Fencepost-Token, X-Fencepost-Holder and Idempotency-Key",
                 )
-            await self._durably(lambda: self._marks.unfenced(self._time_ns()))
+            await self._durably(lambda: self._marks.unfenced(time.time_ns()))
             return await self._pass(request)
         # From here on a claim of a higher token waits for it: either its mark comes behind that claim, and is refused,
         # or the claim is answered when this is over.
@@ -182,13 +170,13 @@ class FencedProxy:
     async def _marked(self, request: HttpRequest, bearer: Bearer, operation_id: str) -> HttpAnswer:
         digest = _digest(request)
         mark = await self._durably(
-            lambda: self._marks.mark(bearer, operation_id, digest, self._time_ns(), again_ns=self._again_ns)
+            lambda: self._marks.mark(bearer, operation_id, digest, time.time_ns(), again_ns=self._again_ns)
         )
-        if mark.state is MarkState.ANSWERED and mark.stored is not None:
-            return _answer_of(mark.stored, replayed=True)
-        if mark.state is MarkState.MARKED and operation_id in self._sent:
+        if isinstance(mark, Stored):
+            return _answer_of(mark, replayed=True)
+        if mark is MarkState.MARKED and operation_id in self._sent:
             raise Busy(f"{operation_id!r} is under way", next_step="ask again with the same id")
-        if mark.state is not None:
+        if mark is not None:
             raise OutcomeUnknown(
                 f"{operation_id!r} was sent before, and its answer never arrived: it is not sent again",
                 next_step="ask the API whether it was done",
@@ -219,7 +207,7 @@ class FencedProxy:
             # The API knows of the key what we do not: its next answer under it is as good as this one.
             settle = partial(self._marks.lost, operation_id)
         else:
-            settle = partial(self._marks.answered, operation_id, stored, self._time_ns())
+            settle = partial(self._marks.answered, operation_id, stored, time.time_ns())
         await self._settled(operation_id, settle)
         return _answer_of(stored)
 
@@ -329,7 +317,3 @@ def _digest(request: HttpRequest) -> bytes:
         digest.update(part.encode("latin-1") + b"\n")
     digest.update(request.body)
     return digest.digest()
-
-
-def _dotted(token: FencingToken) -> str:
-    return f"{token.incarnation}.{token.term}"

@@ -11,6 +11,7 @@ import fcntl
 import os
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -82,15 +83,6 @@ class Bearer(NamedTuple):
     holder: str
 
 
-class Mark(NamedTuple):
-    """What is to become of one request."""
-
-    state: MarkState | None
-    """As it was before; None for an operation that was not known, and is marked now."""
-    stored: Stored | None
-    first_ns: int
-
-
 class Marks:
     """One connection, on a thread of its own. Its methods are called within :meth:`together`, which makes them
     durable."""
@@ -103,56 +95,47 @@ class Marks:
         self._resource = resource
         self._cluster = cluster
         self.mode = mode
-        try:
-            self._lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        except OSError as error:
-            raise ConfigurationError(
-                f"{path} cannot be made or opened: {error.strerror}", next_step="check fence under [proxy]"
-            ) from error
-        try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            os.close(self._lock)
-            raise ConfigurationError(
-                f"another process holds {path}: an API has one proxy at a time",
-                next_step="end the other one first; a frozen one as well, or what it still sends comes too late",
-            ) from error
-        try:
-            self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-        except sqlite3.Error as error:
-            os.close(self._lock)
-            raise ConfigurationError(f"{path} cannot be used as the fence of a proxy: {error}") from error
-        try:
-            self._prepare(path, upstream, now_ns)
-        except BaseException:
-            self.close()
-            raise
+        with ExitStack() as stack:
+            try:
+                lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+                stack.callback(os.close, lock)
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+                stack.callback(self._connection.close)
+                self._prepare(path, upstream, now_ns)
+            except BlockingIOError as error:
+                raise ConfigurationError(
+                    f"another process holds {path}: an API has one proxy at a time",
+                    next_step="stop the other proxy, even if it is frozen: it could still send stale requests",
+                ) from error
+            except (OSError, sqlite3.Error) as error:
+                raise ConfigurationError(
+                    f"{path} cannot be used as the fence of a proxy: {error}", next_step="check fence under [proxy]"
+                ) from error
+            self.close = stack.pop_all().close
 
     def _prepare(self, path: Path, upstream: str, now_ns: int) -> None:
         connection = self._connection
-        try:
-            connection.execute("PRAGMA journal_mode=WAL")
-            connection.execute("PRAGMA synchronous=FULL")
-            connection.execute("PRAGMA fullfsync=ON")
-            connection.execute("BEGIN IMMEDIATE")
-            for statement in _SCHEMA:
-                connection.execute(statement)
-            row = connection.execute("SELECT format, resource, cluster, upstream, mode FROM proxy").fetchone()
-            if row is None:
-                connection.execute(
-                    "INSERT INTO proxy (one, format, resource, cluster, upstream, mode, observed_ns) "
-                    "VALUES (1, ?, ?, ?, ?, ?, ?)",
-                    (FORMAT, self._resource, self._cluster, upstream, self.mode.value, now_ns),
-                )
-            else:
-                self._check(path, row, upstream)
-                connection.execute("UPDATE proxy SET mode = ?", (self.mode.value,))
-            self.left_in_doubt = connection.execute(
-                "UPDATE proxy_operations SET state = ? WHERE state = ?", (MarkState.DOUBT, MarkState.MARKED)
-            ).rowcount
-            connection.execute("COMMIT")
-        except sqlite3.DatabaseError as error:
-            raise ConfigurationError(f"{path} cannot be used as the fence of a proxy: {error}") from error
+        connection.execute("PRAGMA journal_mode=WAL")
+        connection.execute("PRAGMA synchronous=FULL")
+        connection.execute("PRAGMA fullfsync=ON")
+        connection.execute("BEGIN IMMEDIATE")
+        for statement in _SCHEMA:
+            connection.execute(statement)
+        row = connection.execute("SELECT format, resource, cluster, upstream, mode FROM proxy").fetchone()
+        if row is None:
+            connection.execute(
+                "INSERT INTO proxy (one, format, resource, cluster, upstream, mode, observed_ns) "
+                "VALUES (1, ?, ?, ?, ?, ?, ?)",
+                (FORMAT, self._resource, self._cluster, upstream, self.mode.value, now_ns),
+            )
+        else:
+            self._check(path, row, upstream)
+            connection.execute("UPDATE proxy SET mode = ?", (self.mode.value,))
+        self.left_in_doubt = connection.execute(
+            "UPDATE proxy_operations SET state = ? WHERE state = ?", (MarkState.DOUBT, MarkState.MARKED)
+        ).rowcount
+        connection.execute("COMMIT")
 
     def _check(self, path: Path, row: tuple[int, str, str, str, str], upstream: str) -> None:
         version, resource, cluster, before, mode = row
@@ -166,10 +149,6 @@ class Marks:
         if FenceMode(mode).rank > self.mode.rank:
             raise ConfigurationError(f"{path} is in mode {mode}, and there is no way back to {self.mode}")
 
-    def close(self) -> None:
-        self._connection.close()
-        os.close(self._lock)
-
     # -- transactions -----------------------------------------------------------------------------------
 
     def together(self, works: Sequence[Callable[[], Any]]) -> list[tuple[Any, Exception | None]]:
@@ -178,7 +157,7 @@ class Marks:
         connection = self._connection
         results: list[tuple[Any, Exception | None]] = []
         connection.execute("BEGIN IMMEDIATE")
-        try:
+        with connection:
             for work in works:
                 connection.execute("SAVEPOINT one")
                 try:
@@ -187,11 +166,6 @@ class Marks:
                     connection.execute("ROLLBACK TO one")
                     results.append((None, error))
                 connection.execute("RELEASE one")
-            connection.execute("COMMIT")
-        except BaseException:
-            if connection.in_transaction:
-                connection.execute("ROLLBACK")
-            raise
         return results
 
     def claim(self, bearer: Bearer, now_ns: int) -> StoredFence | None:
@@ -200,11 +174,13 @@ class Marks:
         self._pass(stored, bearer, now_ns, strictly=True)
         return stored
 
-    def mark(self, bearer: Bearer, operation_id: str, digest: bytes, now_ns: int, *, again_ns: int) -> Mark:
-        """Cluster, fence, repeat, mark: in that order, in one step. An operation in doubt whose first time is less than
-        ``again_ns`` ago is marked anew, to be sent once more.
+    def mark(
+        self, bearer: Bearer, operation_id: str, digest: bytes, now_ns: int, *, again_ns: int
+    ) -> Stored | MarkState | None:
+        """Check the fence, deduplicate and mark. An operation in doubt is marked again within ``again_ns``.
 
-        Raises :class:`FenceError` and :class:`OperationIdReused`; then nothing was marked.
+        Returns None if the request is to be sent, otherwise its stored response or the state that prevents sending.
+        Raises :class:`FenceError` or :class:`OperationIdReused`, and then marks nothing.
         """
         self._pass(self._fence(), bearer, now_ns, strictly=self.mode is FenceMode.ENFORCE)
         row = self._connection.execute(
@@ -218,22 +194,22 @@ class Marks:
                 "VALUES (?, ?, ?, ?, ?, ?, ?, 1)",
                 (operation_id, digest, MarkState.MARKED, *bearer.token, bearer.holder, now_ns),
             )
-            return Mark(None, None, now_ns)
+            return None
         before, state, first_ns, status, headers, body = row
         if before != digest:
             raise OperationIdReused(f"{operation_id!r} was used for another request", next_step="use another id")
         if state == MarkState.ANSWERED:
             self._connection.execute("UPDATE proxy SET replayed = replayed + 1")
             pairs = msgspec.json.decode(headers, type=list[tuple[str, str]])
-            return Mark(MarkState.ANSWERED, Stored(status, pairs, body), first_ns)
+            return Stored(status, pairs, body)
         if state == MarkState.DOUBT and now_ns - first_ns < again_ns:
             self._connection.execute(
                 "UPDATE proxy_operations SET state = ?, incarnation = ?, term = ?, holder = ?, sent = sent + 1 "
                 "WHERE operation_id = ?",
                 (MarkState.MARKED, *bearer.token, bearer.holder, operation_id),
             )
-            return Mark(None, None, first_ns)
-        return Mark(MarkState(state), None, first_ns)
+            return None
+        return MarkState(state)
 
     def answered(self, operation_id: str, stored: Stored, now_ns: int) -> None:
         headers = msgspec.json.encode(stored.headers)
@@ -260,9 +236,7 @@ class Marks:
     def released(self, operation_id: str) -> None:
         """It was certainly not done this time. If it never was sent before, it is as if it had never been asked for."""
         self._connection.execute("DELETE FROM proxy_operations WHERE operation_id = ? AND sent = 1", (operation_id,))
-        self._connection.execute(
-            "UPDATE proxy_operations SET state = ? WHERE operation_id = ?", (MarkState.DOUBT, operation_id)
-        )
+        self.lost(operation_id)
 
     def unfenced(self, now_ns: int) -> None:
         """A request without a token is let pass."""
@@ -276,10 +250,8 @@ class Marks:
 
     def counts(self) -> dict[str, int]:
         """What it has seen since it was made."""
-        row = self._connection.execute(
-            "SELECT observed_ns, unfenced, last_unfenced_ns, would_reject, refused, replayed FROM proxy"
-        ).fetchone()
         names = ("observed_ns", "unfenced", "last_unfenced_ns", "would_reject", "refused", "replayed")
+        row = self._connection.execute(f"SELECT {', '.join(names)} FROM proxy").fetchone()
         return dict(zip(names, row, strict=True))
 
     def status(self) -> Mapping[str, object]:

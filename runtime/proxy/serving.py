@@ -45,15 +45,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         connections=UPSTREAM_CONNECTIONS,
         body_bytes_max=settings.answer_bytes_max,
     )
-    proxy = FencedProxy(
-        marks,
-        client,
-        upstream=settings.upstream,
-        upstream_keyed=settings.upstream_keyed,
-        horizon_ns=settings.horizon_ns,
-        answer_bytes_max=settings.answer_bytes_max,
-        authorization=environment.get(settings.authorization_env, "") if settings.authorization_env else "",
-    )
+    proxy = FencedProxy(marks, client, settings, environment.get(settings.authorization_env, ""))
     server = HttpServer(settings.listen, proxy, body_bytes_max=settings.body_bytes_max)
     try:
         client.open()

@@ -25,10 +25,11 @@ BOUNDS = PostgresBounds(idle_ns=500_000_000)
 
 
 class StopsBetween(PostgresResource):
-    async def _record(self, *arguments: Any) -> None:
-        await super()._record(*arguments)
+    async def _record(self, *arguments: Any) -> int:
+        newest = await super()._record(*arguments)
         print("between", flush=True)
         sys.stdin.readline()  # On the loop, on purpose: nothing of this process goes on.
+        return newest
 
 
 def attempt_at(index: int) -> Attempt:

@@ -11,7 +11,7 @@ import pytest
 
 from fencepost.raft.ports import Resource
 from fencepost.resources.common import asking, pruning
-from fencepost.resources.file.adapter import FileResource
+from fencepost.resources.common.claim import Claim
 
 from ..core.planting import planted
 from .file_subjects import FileSubject
@@ -76,7 +76,7 @@ FAULTS: list[tuple[Callable[[Path], Awaitable[None]], Any, str, str]] = [
     ),
     (asked_about_what_is_forgotten, asking.answer, "and attempt.index > forgotten[1]", ""),
     (asked_about_what_is_forgotten, asking.answer, "claimed.incarnation == FIRST_INCARNATION and ", ""),
-    (asked_about_what_is_forgotten, FileResource._query, "still_holds(", "not still_holds("),
+    (asked_about_what_is_forgotten, Claim.held, "still_holds(", "not still_holds("),
     (pruned, pruning.sift, "row.index < below", "row.index <= below"),
     (pruned, pruning.sift, " and row.accepted < newest", ""),
     (pruned, pruning.sift, "end = stays - 1 if stays else", "end ="),

@@ -3,6 +3,7 @@
 import asyncpg
 import pytest
 
+from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.resources.postgres.adapter import PostgresBounds
 
 from ..servers.cutting import way_to
@@ -22,6 +23,7 @@ PUT = "INSERT INTO t VALUES (:v) RETURNING v"
     ("action", "state"),
     [
         ("RAISE 'no'", "failed"),
+        ("RAISE undefined_object", "failed"),
         ("RAISE internal_error", "failed"),
         ("RAISE deadlock_detected", "retry"),
         pytest.param("PERFORM pg_sleep(60)", "retry", marks=pytest.mark.endure),
@@ -52,9 +54,26 @@ def test_a_time_zone_set_by_the_schema_applies_to_effects(pg):
     assert pg.send('"2027-05-01 10:00"')[0].result == b'{"v":"2027-05-01 10:00:00+09"}'
 
 
-def test_a_syntax_error_in_a_value_fails_its_command(pg):
-    pg.effect("SELECT to_tsquery('simple', :v)")
-    assert pg.states('"a & & b"', '"a"') == "failed succeeded"
+@pytest.mark.parametrize(
+    ("call", "bad", "good"),
+    [
+        ("to_tsquery('simple', :v)", '"a & & b"', '"a"'),
+        ("to_tsvector(:v::text::regconfig, 'a')", '"klingon"', '"simple"'),
+        ("jsonb_path_query('1', :v::text::jsonpath)", '"$x"', '"$"'),
+    ],
+)
+def test_a_syntax_error_in_a_value_fails_its_command(pg, call, bad, good):
+    pg.effect(f"SELECT {call}")
+    assert pg.states(bad, good) == "failed succeeded"
+
+
+def test_a_direct_connection_keeps_plans_until_one_goes_missing(pg):
+    resource = pg.effect("SELECT count(*) > 0 AS named FROM pg_prepared_statements")
+    assert pg.send(1)[0].result == b'{"named":true}'
+    pg.run(resource._connection._session.execute("DEALLOCATE ALL"))
+    with pytest.raises(ResourceUnavailable, match="26000"):
+        pg.send(1)
+    assert pg.send(1)[0].result == b'{"named":false}'
 
 
 @pytest.mark.parametrize(

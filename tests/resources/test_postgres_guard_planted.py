@@ -11,9 +11,9 @@ import pytest
 import pytest_asyncio
 
 from fencepost.resources.common.modes import check_step
-from fencepost.resources.postgres import adapter as postgres
 from fencepost.resources.postgres import connection as postgres_connection
 from fencepost.resources.postgres import guard as postgres_guard
+from fencepost.resources.postgres import tables
 from fencepost.resources.postgres.adapter import Dedupe, PostgresResource
 from fencepost.resources.postgres.guard import Guard
 
@@ -49,10 +49,10 @@ FAULTS = [
     Fault("any pass is good", "IS DISTINCT FROM pg_catalog.txid_current()::text", "IS NULL",
           tests.test_enforcing_refuses_what_shows_no_token_and_nothing_else, function=postgres_guard._trigger),
     Fault("our own writes show nothing", ", set_config('fencepost.pass', txid_current()::text, true)", "",
-          tests.test_enforcing_refuses_what_shows_no_token_and_nothing_else, texts=((postgres, "LOCK_FENCE"),)),
+          tests.test_enforcing_refuses_what_shows_no_token_and_nothing_else, texts=((tables, "LOCK_FENCE"),)),
     Fault("the first write of all shows nothing", " RETURNING set_config('fencepost.pass', txid_current()::text, true)",
           "", tests.test_two_resources_of_one_database_may_write_to_the_same_table,
-          texts=((postgres, "FIRST_FENCE"),)),
+          texts=((tables, "FIRST_FENCE"),)),
     Fault("a guard runs with the rights of whoever writes",
           "CREATE FUNCTION fencepost.guard() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER",
           "CREATE FUNCTION fencepost.guard() RETURNS trigger LANGUAGE plpgsql",

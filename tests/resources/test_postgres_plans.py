@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from fencepost.raft.ports import AttemptStatus
-from fencepost.resources.postgres import adapter as resource_module
 from fencepost.resources.postgres import tables as postgres_tables
 from fencepost.resources.postgres.adapter import Dedupe
 
@@ -115,7 +114,7 @@ async def test_the_count_tells_a_plan_that_reads_the_whole_ledger(
     sql = getattr(postgres_tables, name)
     if before not in sql:
         pytest.fail(f"{before!r} is not in {name}")
-    monkeypatch.setattr(resource_module, name, sql.replace(before, after))
+    monkeypatch.setattr(postgres_tables, name, sql.replace(before, after))
     assert await rows_read(postgres, *way) > BOUND
 
 

@@ -158,8 +158,7 @@ async def test_s52_whatever_fails_in_a_batch_it_ends_as_if_each_had_gone_alone(p
             if resource is together:
                 outcomes.append(await resource.execute(token(1), "n1", attempts))
             else:
-                batch = Batch(attempts, resource._statements, careful=True, alone=True)
-                outcomes.append(await resource._transact(token(1), "n1", batch))
+                outcomes.append(await resource._transact(token(1), "n1", attempts, careful=True, alone=True))
             worlds.append(postgres.query("SELECT operation, cents FROM things ORDER BY 1, 2"))
             worlds.append(postgres.query("SELECT operation_id, result FROM fencepost.operations ORDER BY accepted"))
             worlds.append(postgres.query("SELECT lane, log_index FROM fencepost.lanes ORDER BY lane"))

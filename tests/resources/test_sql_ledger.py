@@ -174,3 +174,24 @@ def test_valid_urls_are_accepted():
     tails = ["u:p%23:x@[::1]:5432/d", "a:1,b:2/d?user=me@corp.example", "/d?host=/run/pg", "u@%2Frun%2Fpg/d", "h:1/a@b"]
     urls = [*(f"postgresql://{tail}" for tail in tails), "redis://:p@ss@h:1/0", "unix://u:p@/run/redis.sock"]
     assert list(filter(is_malformed, urls)) == []
+
+
+@pytest.mark.parametrize("head", ["INSERT INTO t", ""])
+def test_an_endless_sqlite_statement_is_interrupted_alone(lite, head):
+    count_to = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i <> :v) SELECT max(i) FROM n"
+    lite.effect(f"{head} {count_to}", schema="CREATE TABLE t (v)", statement_ns=10_000_000)
+    assert lite.states(1, -1, 2) == "succeeded retry succeeded"
+    assert lite.sql("SELECT v FROM t") == ([(1,), (2,)] if head else [])
+
+
+def test_a_reused_id_does_not_block_earlier_attempts_of_its_lane(db):
+    resource = db.open(db.subject.node("ledger", "cluster"))
+    db.run(resource.execute(token(1), "n1", [attempt("old", 1)]))
+    batch = [
+        attempt("a", 2, lane="k"),
+        attempt("old", 3, lane="k")._replace(digest=b"other"),
+        attempt("b", 4, lane="k"),
+    ]
+    outcomes = db.run(resource.execute(token(1), "n1", batch))
+    assert [each.status.name for each in outcomes] == ["SUCCEEDED", "FAILED", "NOT_ATTEMPTED"]
+    assert db.run(resource.execute(token(1), "n1", batch[:1]))[0].replayed

@@ -16,7 +16,8 @@ from .sql_databases import db, lite, pg
 __all__ = ["db", "lite", "pg", "postgres", "postgres_server"]
 
 TYPES = """CREATE DOMAIN quantity AS int; CREATE DOMAIN document AS jsonb; CREATE DOMAIN price AS numeric(9, 2);
-    CREATE TYPE item AS (n int, label text); CREATE TYPE mood AS ENUM ('good');"""
+    CREATE TYPE item AS (n int, label text); CREATE TYPE mood AS ENUM ('good');
+    CREATE TYPE booking AS (n int, seats int4range);"""
 PUT = "INSERT INTO t VALUES (:v) RETURNING v"
 TEXTS = strings.filter(lambda text: "\0" not in text)
 
@@ -44,8 +45,12 @@ TEXTS = strings.filter(lambda text: "\0" not in text)
         ("date", '"2027-05-01T00:00:00Z"', '"2027-05-01"', '"2027-05-01 23:30"', "drop its time"),
         ("daterange", '"[2027-05-01,2027-05-04)"', '"[2027-05-01,2027-05-04)"', '"May"', "May"),
         ("tsrange", "[]", '"empty"', '"[2027-05-01 10:00 PST,)"', "offset"),
-        ("int4range", "[1,5]", '"[1,5)"', "[1.5,5]", "1.5"),
-        ("nummultirange", "[[1.5,2],[3]]", '"{[1.5,2),[3,)}"', "7", "'v' is 7"),
+        ("int4range", "[1,5]", '"[1,6)"', "[1.5,5]", "1.5"),
+        ("int8range", '"(-9000000000,)"', '"[-8999999999,)"', '"1-5"', "malformed"),
+        ("int4range[]", '[[],[null,-3],"(,)"]', '["empty","(,-2)","(,)"]', '["[1,9000000000)"]', "'v'"),
+        ("booking", '{"n":1,"seats":[2,4]}', '{"n":1,"seats":"[2,5)"}', '{"seats":[4,2]}', "lower bound"),
+        ("jsonb[]", '["[1]","1","[a"]', '[[1],"1","[a"]', "7", "'v' is 7"),
+        ("nummultirange", "[[1.5,2],[3]]", '"{[1.5,2],[3,)}"', "7", "'v' is 7"),
     ],
 )
 def test_postgres_column(pg, column, good, returned, bad, named):
@@ -59,7 +64,9 @@ def test_postgres_column(pg, column, good, returned, bad, named):
 
 
 @pytest.mark.servers
-@pytest.mark.parametrize("expression", ["round(:v, 2)", ":v::numeric(9, 2)", ":v / 2.0 + 0.503"])
+@pytest.mark.parametrize(
+    "expression", ["round(:v, 2)", "CAST(:v AS numeric(9, 2))", ":v::numeric(9, 2)", ":v / 2.0 + 0.503"]
+)
 def test_sql_may_round_explicitly(pg, expression):
     pg.effect(f"INSERT INTO t VALUES ({expression})", schema="CREATE TABLE t (v numeric(9, 2), n numeric(3) DEFAULT 7)")
     pg.send("1.005")
@@ -118,7 +125,12 @@ def test_an_undecodable_payload_fails_alone(db):
     ("column", "texts"),
     [
         ("jsonb", json_texts(TEXTS)),
-        ("jsonb[]", st.lists(json_texts(TEXTS), max_size=3).map(lambda items: f"[{','.join(items)}]")),
+        (
+            "jsonb[]",
+            st.lists(json_texts(TEXTS.filter(lambda text: text.strip()[:1] not in ("[", "{"))), max_size=3).map(
+                lambda items: f"[{','.join(items)}]"
+            ),
+        ),
         ("text[]", st.lists(TEXTS | st.none(), max_size=3).map(json.dumps)),
         ("numeric", number_texts),
         ("float8", st.floats(allow_nan=False, allow_infinity=False).map(repr)),
@@ -170,3 +182,24 @@ def test_a_number_keeps_its_digits_or_fails(db, column):
 
     check()
     assert seen == {"SUCCEEDED", "FAILED"}
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(
+    ("expression", "value", "returned"),
+    [
+        (":v::date", '"2026-01-05T10:00:00Z"', "2026-01-05"),
+        ("CAST(:v AS real)", "0.123456789", 0.12345679),
+        (":v::real[]", "[0.123456789]", [0.12345679]),
+        (":v::timestamp", '"2026-01-05 10:00 Etc/UTC"', "2026-01-05 10:00:00"),
+    ],
+)
+def test_a_cast_converts_as_written(pg, expression, value, returned):
+    pg.effect(f"SELECT {expression} AS v")
+    assert json.loads(pg.send(value)[0].result) == {"v": returned}
+
+
+@pytest.mark.servers
+def test_a_cast_without_a_scale_does_not_allow_rounding(pg):
+    pg.effect("INSERT INTO t VALUES (CAST(:v AS numeric))", schema="CREATE TABLE t (v numeric(9, 2))")
+    assert pg.states("1.005", "1.25") == "failed succeeded"

@@ -502,8 +502,8 @@ async def test_a_resource_tells_the_mode_of_its_proxy_and_where_it_is_changed(
     [
         (HttpResource.set_mode, "self._pass_fence(token, holder)", "pass"),
         (HttpResource.set_mode, "if check_step(", "if None and check_step("),
-        (ProxyLink.claim, "self.seen = _report(said)", "pass"),
-        (ProxyLink.mode, 'self._client.request("GET"', 'self._client.request("POST"'),
+        (ProxyLink._request, "self.seen = _report(said)", "pass"),
+        (ProxyLink.mode, 'self._request("GET"', 'self._request("POST"'),
     ],
 )
 async def test_a_planted_fault_in_the_mode_of_a_proxy_is_seen(

@@ -18,6 +18,7 @@ from fencepost.raft.ports import FenceMode
 from fencepost.resources.common.http_client import HttpClient, _request
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.marks import Bearer, Marks, Stored
+from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.transport.http_server import HttpServer, _encode
 
 from ..core.planting import planted
@@ -44,14 +45,8 @@ class Between:
             "api", "http", api.url, connect_ns=3 * 10**9, answer_ns=5 * 10**9, connections=4, body_bytes_max=1 << 20
         )
         self.upstream.open()
-        self.proxy = FencedProxy(
-            self.marks,
-            self.upstream,
-            upstream=f"{api.url}/",
-            upstream_keyed=False,
-            horizon_ns=0,
-            answer_bytes_max=1 << 20,
-        )
+        settings = ProxySettings(listen="", upstream=f"{api.url}/", fence=folder / "fence.db", cluster="shop")
+        self.proxy = FencedProxy(self.marks, self.upstream, settings)
         self.server = HttpServer("127.0.0.1:0", self.proxy, body_bytes_max=1 << 20)
         self.api = api
         self.client = httpx.AsyncClient(trust_env=False, timeout=5)

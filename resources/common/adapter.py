@@ -1,0 +1,140 @@
+"""The parts of ``raft.ports.Resource`` that do not depend on the kind."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, ClassVar, TypeVar
+
+from ...raft.core.token import FencingToken
+from ...raft.ports import Attempt, AttemptOutcome, Fence, Guarantee, StoredFence
+from .claim import Claim
+from .errors import misconfigured, unavailable
+from .ledger import check_fence
+
+T = TypeVar("T")
+
+
+def fence_of(stored: StoredFence | None) -> Fence | None:
+    return None if stored is None else Fence(stored.token, stored.holder)
+
+
+class Adapter(ABC):
+    kind: ClassVar[str]
+    dedupes_by_place = False
+    batch_limit = concurrency = 1
+
+    def __init__(self, name: str, effects: Iterable[str], cluster_id: str) -> None:
+        self.name = name
+        self.effects = frozenset(effects)
+        self._cluster_id = cluster_id
+
+    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        if len(attempts) > self.batch_limit:
+            raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
+        return await self._batch(token, holder, attempts)
+
+    @abstractmethod
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]: ...
+
+
+class LocalFenceAdapter(Adapter):
+    """For a target that stores no fence: tokens are compared in this process only.
+
+    Each call carries one attempt, so a slow attempt delays only its lane.
+    """
+
+    refusal_tells = False  # The target may refuse an attempt without looking for earlier ones.
+
+    def __init__(self, name: str, effects: Iterable[str], cluster_id: str, concurrency: int) -> None:
+        super().__init__(name, effects, cluster_id)
+        self.concurrency = concurrency
+        self._fence: StoredFence | None = None
+
+    @abstractmethod
+    async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome: ...
+
+    async def fence(self) -> Fence | None:
+        return fence_of(self._fence)
+
+    async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        before = fence_of(self._fence)
+        self._pass_fence(token, holder)
+        return before
+
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        self._pass_fence(token, holder)
+        return [await self._attempt(token, holder, attempt) for attempt in attempts]
+
+    def _pass_fence(self, token: FencingToken, holder: str) -> None:
+        if check_fence(self.name, self._fence, self._cluster_id, token, holder):
+            self._fence = StoredFence(self.name, self._cluster_id, token, holder)
+
+
+class LedgerAdapter(Adapter):
+    """For a target that checks the fence, deduplicates and applies a batch in one atomic step.
+
+    Batches run one at a time, since they would only queue at the fence. After :class:`ResourceUnavailable` the same
+    attempts may be sent again. ``time_ns`` is the wall clock for timestamps.
+    """
+
+    refusal_tells = True
+
+    def __init__(
+        self, name: str, effects: Iterable[str], cluster_id: str, batch_limit: int, time_ns: Callable[[], int]
+    ) -> None:
+        if not cluster_id:
+            raise misconfigured(name, "it has no cluster id to fence by")
+        super().__init__(name, effects, cluster_id)
+        self.batch_limit = batch_limit
+        self._time_ns = time_ns
+        self._claimed = Claim(name, cluster_id)
+
+    @abstractmethod
+    async def _read_fence(self) -> StoredFence | None: ...
+
+    @property
+    def guarantee_reason(self) -> str:
+        """Why the target may lose the fence or an acknowledged write; empty if it cannot."""
+        return ""
+
+    @property
+    def guarantee(self) -> Guarantee:
+        return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
+
+    @property
+    def absence_is_final(self) -> bool:
+        return self.guarantee is Guarantee.FENCED
+
+    async def fence(self) -> Fence | None:
+        return fence_of(await self._read_fence())
+
+    async def foreign_fence(self) -> StoredFence | None:
+        stored = await self._read_fence()
+        return stored if stored and stored.cluster != self._cluster_id else None
+
+
+class ResourceThread:
+    """Runs a resource's blocking calls in order, so that a hung disk blocks neither a loop nor the default pool."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._executor: ThreadPoolExecutor | None = None
+
+    def start(self) -> None:
+        self._executor = self._executor or ThreadPoolExecutor(1, thread_name_prefix=f"resource-{self._name}")
+
+    async def call(self, work: Callable[..., T], *arguments: Any) -> T:
+        """Cancelling this does not stop the work; the next call queues behind it."""
+        if self._executor is None:
+            raise unavailable(self._name, "it is not open")
+        return await asyncio.get_running_loop().run_in_executor(self._executor, work, *arguments)
+
+    async def stop(self, last: Callable[[], None] = lambda: None) -> None:
+        """Finish the queued calls and then ``last``. Safe to call twice."""
+        executor, self._executor = self._executor, None
+        if executor is not None:
+            await asyncio.get_running_loop().run_in_executor(executor, last)
+            executor.shutdown(wait=False)

@@ -1,0 +1,69 @@
+"""Deduplication and lane order for one batch, for every ledger that is decided in Python. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
+from .outcomes import BEHIND, Known, doubt, replay, superseded
+
+Place = tuple[int, int]
+"""(incarnation, log index): indexes are comparable only within one incarnation."""
+
+
+class Decisions:
+    """Fill ``known`` and ``reached`` from the ledger, then execute each attempt that :meth:`is_due`, in order."""
+
+    def __init__(self, attempts: Sequence[Attempt], incarnation: int) -> None:
+        self.attempts = attempts
+        self._incarnation = incarnation
+        self.known: dict[str, Known] = {}
+        self.reached: dict[str, Place] = {}
+        """The latest applied operation of each lane."""
+        self.forgotten: dict[str, Place] = {}
+        """By lane, the place up to which the ledger has dropped its records."""
+        self.floor: Place = (0, 0)
+        """The same for all operations."""
+        self.blocked: set[str] = set()
+        self.outcomes = [BEHIND] * len(attempts)
+        self.applied: list[tuple[Attempt, bytes]] = []
+        self.moved: dict[str, int] = {}
+        """The new log index of each lane that this batch advanced."""
+
+    def is_due(self, position: int) -> bool:
+        """Whether the attempt must be executed. Otherwise it has its outcome."""
+        attempt = self.attempts[position]
+        lane, place = attempt.lane, (self._incarnation, attempt.index)
+        if attempt.operation_id in self.known:
+            outcome = replay(attempt, self.known[attempt.operation_id])
+        elif place <= self.floor:
+            outcome = _forgotten("OPERATION_FORGOTTEN: the ledger", attempt, self.floor)
+        elif lane not in self.reached or place > self.reached[lane]:
+            return lane not in self.blocked
+        elif lane in self.forgotten and place <= self.forgotten[lane]:
+            outcome = _forgotten(f"LANE_FORGOTTEN: lane {lane!r}", attempt, self.forgotten[lane])
+        else:
+            outcome = superseded(attempt, self.reached[lane][1])
+        self.decide(position, outcome)
+        return False
+
+    def decide(self, position: int, outcome: AttemptOutcome) -> None:
+        """Set an attempt's outcome, unless an earlier attempt has blocked its lane."""
+        attempt = self.attempts[position]
+        lane = attempt.lane
+        if lane in self.blocked:
+            return
+        self.outcomes[position] = outcome
+        if outcome.status is not AttemptStatus.SUCCEEDED:
+            if lane:
+                self.blocked.add(lane)
+        elif not outcome.replayed:
+            self.known[attempt.operation_id] = Known(attempt.digest, outcome.result)
+            self.applied.append((attempt, outcome.result))
+            if lane:
+                self.reached[lane] = (self._incarnation, attempt.index)
+                self.moved[lane] = attempt.index
+
+
+def _forgotten(subject: str, attempt: Attempt, up_to: Place) -> AttemptOutcome:
+    return doubt(f"{subject} keeps no records up to index {up_to[1]}, so {attempt.index} was either applied or skipped")

@@ -1,0 +1,36 @@
+"""The errors that every kind of resource raises."""
+
+from __future__ import annotations
+
+import importlib
+from typing import Any
+
+from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
+
+
+def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
+    """An outage. The default outcome promises that nothing was applied."""
+    return ResourceUnavailable(f"resource {resource!r}: {why}", next_step=next_step, outcome=outcome)
+
+
+def misconfigured(resource: str, why: str, next_step: str = "") -> ConfigurationError:
+    return ConfigurationError(f"resource {resource!r}: {why}", next_step=next_step)
+
+
+def unusable(resource: str, effect: str, subject: str, why: object, *tried: str) -> ConfigurationError:
+    """An effect that can never work. ``subject`` is such as "SQL is" or "steps are"."""
+    return ConfigurationError(
+        f"resource {resource!r}, effect {effect!r}: the {subject} not usable: {why}",
+        tried=tried,
+        next_step=f"correct {subject.split()[0].lower()} under [resources.{resource}.effects.{effect}]",
+    )
+
+
+def library(resource: str, kind: str, module: str) -> Any:
+    """Import an optional dependency. Raises :class:`ConfigurationError`."""
+    try:
+        return importlib.import_module(module)
+    except ImportError as error:
+        raise ConfigurationError(
+            f"resource {resource!r} is of kind {kind}, and {module} is not installed", next_step=f"pip install {module}"
+        ) from error
