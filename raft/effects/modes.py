@@ -10,11 +10,9 @@ from typing import Any
 from ..core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from ..core.token import token_json
 from ..logs import get_logger
-from ..ports import OFF, FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
+from ..ports import FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
 from .authority import Authority
 from .runtime import EffectsRuntime
-
-__all__ = ["OFF", "FenceMode", "ModeCalls", "modal", "mode_json", "seen_json"]
 
 _log = get_logger(__name__)
 

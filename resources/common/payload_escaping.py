@@ -25,7 +25,18 @@ def document(kind: str = "") -> Syntax:
     name = re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1]
     syntax = _DOCUMENTS.get(name, _untyped)
     # A field with nothing around it is the whole document.
-    return lambda slot: syntax(slot) if (slot.before + slot.after).strip() else None
+    return lambda slot: _enveloping(syntax, slot) if (slot.before + slot.after).strip() else None
+
+
+def _enveloping(syntax: Syntax, slot: Slot) -> Escape | None:
+    """A ``{payload}`` that is already in the document's format is not escaped where elements, rows or fields go."""
+    escape = syntax(slot)
+    if escape is None or slot.name != "payload" or syntax not in _ENVELOPES:
+        return escape
+    before, content = _ENVELOPES[syntax]
+    if not re.search(before, slot.before):
+        return escape
+    return lambda text, value: text if re.match(content, text) and not _is_json(text) else escape(text, value)
 
 
 def url(slot: Slot) -> Escape:
@@ -93,9 +104,12 @@ def _json(slot: Slot) -> Escape | None:
         "a string that contains JSON is inserted without quotes",
         f"write {{{slot.name}:json}} to keep it a string, or {{{slot.name}:raw}} if that is intended",
     )
+    warn_of_list = _warning("a list of JSON values is inserted as one string", f"write {{{slot.name}:raw}} for a list")
 
     def escape(text: str, value: Any) -> str:
         if isinstance(value, str | bytes) and not _is_json(text):
+            if "," in text and _is_json(f"[{text}]"):
+                warn_of_list()
             return encode(text).decode()
         if isinstance(value, str):
             warn()  # Templates rely on this to send the string "12.50" as a number.
@@ -165,3 +179,9 @@ _DOCUMENTS: dict[str, Syntax] = {
     "html": _xml,
     "csv": _csv,
 }
+_ENVELOPES: dict[Syntax, tuple[str, str]] = {
+    _xml: (r">\s*\Z", r"\s*<"),
+    _csv: (r"(\A|\n)\Z", ""),
+    _form: (r"(\A|&)\Z", ""),
+}
+"""Patterns for the template before such a payload, and for the payload's start."""

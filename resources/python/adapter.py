@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import inspect
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -53,6 +54,8 @@ CLAIM_TIMEOUT_S = 8.0
 
 OVERRUN_POLL_S = 0.02
 """Polled, since callbacks cannot be taken off the future of a thread that hangs for good."""
+
+OVERRUNS_KEPT = 1024
 
 HORIZON_NS = 23 * 3_600_000_000_000
 """Many APIs forget a key after a day."""
@@ -127,6 +130,8 @@ class PythonResource(LocalFenceAdapter):
         self._calls: dict[Call, FencingToken] = {}
         self._on_threads: dict[str, Future[Any]] = {}
         """Plain handlers that have not returned, by operation id. They may outlive their attempt."""
+        self._overruns: dict[tuple[str, int], Future[Any]] = {}
+        """Those that did, by operation id and log index. The next attempt takes the result."""
 
     async def open(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
@@ -202,6 +207,9 @@ class PythonResource(LocalFenceAdapter):
         if not await self._earlier_call_ended(attempt.operation_id, timeout_s):
             return unknown("an earlier attempt's handler is still running")
         context = self._context(token, holder, attempt, timeout_s)
+        late = self._overruns.pop((attempt.operation_id, attempt.index), None)
+        if late and late.done() and late.exception() is None and not inspect.isawaitable(late.result()):
+            return replayed(self._encode(context, late.result()))
         if self._horizon_ns and attempt.age_ns > self._horizon_ns:
             known = past_horizon(attempt, await self._ask(threads, context, attempt))
             if known is not None:
@@ -224,6 +232,10 @@ class PythonResource(LocalFenceAdapter):
             # from that depends on the guarantee and is the dispatcher's to judge.
             if isinstance(error, HandlerCrashed):
                 context.log.warning("handler raised", exc_info=error.__cause__)
+            elif call.thread is not None:
+                self._overruns[attempt.operation_id, attempt.index] = call.thread
+                if len(self._overruns) > OVERRUNS_KEPT:
+                    del self._overruns[next(iter(self._overruns))]
             if self.guarantee is Guarantee.NAKED:
                 # Applied is a fact. Not applied is none: what was sent may still be on its way.
                 lookup = await self._ask(threads, context, attempt)

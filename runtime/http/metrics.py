@@ -12,8 +12,8 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
-from ...raft.effects.modes import FenceMode
 from ...raft.measures import Seconds
+from ...raft.ports import FenceMode
 from ..assembly import VERSION, AssembledNode
 from ..logs import dropped_lines
 

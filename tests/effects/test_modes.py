@@ -10,7 +10,13 @@ import pytest
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.authority import Authority
-from fencepost.raft.effects.modes import OFF, WHY_NOT, FenceMode, ModeCalls, ModeReport, modal, seen_json
+from fencepost.raft.effects.modes import ModeCalls, modal, seen_json
+from fencepost.raft.ports import OFF, FenceMode, ModeReport
+from fencepost.resources.file.adapter import FileResource
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.python.adapter import PythonResource
+from fencepost.resources.redis.adapter import RedisResource
+from fencepost.resources.s3.adapter import S3Resource
 
 from ..core.planting import planted
 
@@ -62,12 +68,15 @@ def ask(made: ModeCalls, **parameters: Any) -> dict[str, Any]:
     return dict(body)
 
 
-@pytest.mark.parametrize("kind", sorted(WHY_NOT))
+@pytest.mark.parametrize("adapter", [FileResource, HttpResource, PythonResource, RedisResource, S3Resource])
 @pytest.mark.parametrize("wanted", ["", "observe"])
-def test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead(kind: str, wanted: str) -> None:
-    with pytest.raises(ModeUnsupported, match=f"is of kind {kind} and has no mode: {WHY_NOT[kind].why[:20]}") as told:
-        ask(calls(Plain(kind)), mode=wanted)
-    assert (told.value.code, told.value.next_step) == ("MODE_UNSUPPORTED", WHY_NOT[kind].instead)
+def test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead(adapter, wanted: str) -> None:
+    kind = adapter.kind
+    resource = Plain(kind)
+    why, instead = resource.no_modes = adapter.no_modes
+    with pytest.raises(ModeUnsupported, match=f"is of kind {kind} and has no mode: {why[:20]}") as told:
+        ask(calls(resource), mode=wanted)
+    assert (told.value.code, told.value.next_step) == ("MODE_UNSUPPORTED", instead)
     assert seen_json(Plain(kind)) is None  # type: ignore[arg-type]
 
 

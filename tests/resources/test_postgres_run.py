@@ -11,6 +11,7 @@ import asyncpg
 import pytest
 
 from fencepost.raft.ports import Attempt, AttemptOutcome, AttemptStatus
+from fencepost.resources.common.decisions import Decisions
 from fencepost.resources.common.named_parameters import number_parameters
 from fencepost.resources.postgres.batch import Batch
 from fencepost.resources.postgres.effect import Statement
@@ -235,13 +236,9 @@ async def test_an_exchange_is_small_enough_for_one_piece() -> None:
     """Between two pieces a holder could freeze, where no bound of the server's ends it."""
     server = Prepared()
     statement = Statement("ledger", "credit", "INSERT INTO things VALUES (:account)")
-    await statement.prepare(server)
-    batch = Batch(
-        [attempt_of({"account": "x" * size}, f"op{size}") for size in (*range(3000, 3009), 40_000, 5, 6)],
-        {"credit": statement},
-        careful=False,
-    )
-    await batch.run(server, token(1), {}, {})
+    await statement._prepare(server)
+    attempts = [attempt_of({"account": "x" * size}, f"op{size}") for size in (*range(3000, 3009), 40_000, 5, 6)]
+    await Batch(server, Decisions(attempts, 1), careful=False, alone=False).run({"credit": statement})
     assert [len(each) for each in server.sent] == [5, 4, 1, 2]
     assert all(sum(each) <= RUN_BYTES_MAX or len(each) == 1 for each in server.sent)
     assert [size for each in server.sent for size in each] == [*range(3000, 3009), 40_000, 5, 6]

@@ -319,13 +319,16 @@ async def test_numbers_pass_through_a_handler_exactly_or_fail_the_command(open_p
     assert (outcome.status, outcome.error) == (AttemptStatus.FAILED, "payload: the number 1e999 is out of range at $.a")
 
 
-async def test_a_plain_handler_never_runs_beside_its_own_next_attempt(open_python):
+@pytest.mark.parametrize("failures", [0, 1])
+async def test_a_plain_handler_never_runs_beside_its_own_next_attempt(open_python, failures):
     gate, events = threading.Event(), []
 
     def handler(context, payload):
         events.append("in")
         gate.wait(30)
         events.append("out")
+        if events.count("out") <= failures:
+            raise OSError
 
     resource = await open_python(handler, timeout_ns=100_000_000)
     async with asyncio.timeout(20):
@@ -336,7 +339,7 @@ async def test_a_plain_handler_never_runs_beside_its_own_next_attempt(open_pytho
         while (await run(resource)).status != AttemptStatus.SUCCEEDED:
             pass
     assert (blocked.status, blocked.error) == (AttemptStatus.UNKNOWN, "an earlier attempt's handler is still running")
-    assert events[:4] == ["in", "out", "in", "out"]
+    assert events == ["in", "out"] * (1 + failures), "a late success counts, and a late failure is retried"
 
 
 @pytest.mark.parametrize(

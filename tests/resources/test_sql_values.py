@@ -203,3 +203,9 @@ def test_a_cast_converts_as_written(pg, expression, value, returned):
 def test_a_cast_without_a_scale_does_not_allow_rounding(pg):
     pg.effect("INSERT INTO t VALUES (CAST(:v AS numeric))", schema="CREATE TABLE t (v numeric(9, 2))")
     assert pg.states("1.005", "1.25") == "failed succeeded"
+
+
+def test_sqlite_may_round_explicitly(lite):
+    lite.effect("INSERT INTO t VALUES (round(:v))", schema="CREATE TABLE t (v INTEGER)")
+    lite.send(19.99 * 100)
+    assert lite.sql("SELECT v FROM t") == [(1999,)]

@@ -118,3 +118,24 @@ def test_a_file_is_escaped_by_its_extension_and_needs_a_name():
     assert "subdirectory" in logs[0]["event"]
     with pytest.raises(NotBindable, match="'v' is empty"):
         step.bind(Values(attempt_of({"v": ""})))
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "payload", "sent"),
+    [
+        ("text/xml", "<b>{payload}</b>", b"<a>1</a>", b"<b><a>1</a></b>"),
+        ("text/xml", "<b>{payload}</b>", b"1<2", b"<b>1&lt;2</b>"),
+        ("text/csv", "a,b\n{payload}", b"1,2", b"a,b\n1,2"),
+        ("text/csv", "a\n{payload}", b"[1,2]", b'a\n"[1,2]"'),
+        (FORM, "{payload}&k=1", b"a=1", b"a=1&k=1"),
+        (FORM, "k={payload}", b"a=1", b"k=a%3D1"),
+    ],
+)
+def test_a_payload_in_the_format_of_its_envelope_is_not_escaped(kind, body, payload, sent):
+    assert bind(payload, body=body, kind=kind).body == sent
+
+
+def test_quoting_a_list_of_values_warns():
+    with capture_logs() as logs:
+        assert bind({"v": "1,2"}, body="[{v}]").body == b'["1,2"]'
+    assert "{v:raw}" in logs[0]["next_step"]

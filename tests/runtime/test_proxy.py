@@ -26,8 +26,8 @@ from fencepost.raft.core.errors import (
     WrongCluster,
 )
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.modes import FenceMode, modal, mode_json, seen_json
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from fencepost.raft.effects.modes import modal, mode_json, seen_json
+from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee
 from fencepost.resources.http.adapter import HttpEffect, HttpResource
 from fencepost.resources.http.proxied import ProxyLink
 from fencepost.runtime.proxy.settings import load_proxy
