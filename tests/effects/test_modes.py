@@ -116,7 +116,7 @@ def test_an_invalid_report_does_not_break_the_status() -> None:
 
 
 def any_kind_that_cannot() -> None:
-    test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead("s3", "")
+    test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead(S3Resource, "")
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def any_kind_that_cannot() -> None:
     [
         (modal, " or resource.mode_seen is None", "", test_one_of_a_kind_that_can_may_lack_what_it_takes),
         (modal, "not isinstance(resource, ModalResource)", "resource.kind != 's3'", any_kind_that_cannot),
-        (ModeCalls.mode, "next_step=known.instead", "next_step=''", any_kind_that_cannot),
+        (ModeCalls.mode, "next_step=fix", "next_step=''", any_kind_that_cannot),
         (ModeCalls.mode, " or authority.revoked", "", test_who_leads_changes_it_and_everybody_may_read),
         (ModeCalls.mode, "authority is None or ", "authority and ", test_who_leads_changes_it_and_everybody_may_read),
         (seen_json, "except Exception", "except OSError", test_an_invalid_report_does_not_break_the_status),
