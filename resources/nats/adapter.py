@@ -1,0 +1,158 @@
+"""A NATS JetStream stream as a ``keyed`` resource: it drops a repeated ``Nats-Msg-Id`` within its duplicate window."""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from ...raft.core.options import SECOND
+from ...raft.core.token import FencingToken
+from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...raft.values import encode
+from ..common.adapter import LocalFenceAdapter
+from ..common.errors import unavailable
+from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
+from ..common.payload_template import NotBindable
+from ..common.settings import format_duration
+from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool
+from .message import MessageTemplate, message_id, overlaps
+
+_TOO_LARGE = (10054, 10097)
+"""JetStream's error codes for a message or header over the stream's limit."""
+_NOT_STORED = (10002, 10023, 10060, 10109)
+"""The account or server is full, another stream has the subject, or the stream is sealed."""
+_STORE_FAILED = 10077
+"""A full stream, or an I/O error after which the message may exist."""
+
+
+class NatsResource(LocalFenceAdapter):
+    kind = "nats"
+    guarantee = Guarantee.KEYED
+    no_modes = ("a stream does not check tokens", "allow only fencepost's user to publish to the stream's subjects")
+    retry_horizon_ns = 86_400 * SECOND
+    """An upper bound. Retries normally end at half the duplicate window, which only the server knows."""
+
+    def __init__(
+        self,
+        name: str,
+        stream: str,
+        templates: Mapping[str, MessageTemplate],
+        pool: Pool,
+        cluster_id: str,
+        concurrency: int,
+    ) -> None:
+        super().__init__(name, templates, cluster_id, concurrency)
+        self.guarantee_reason = ""
+        self._stream = stream
+        self._templates = templates
+        self._pool = pool
+        self._subjects: list[str] = []
+        self._window_ns = 0
+
+    async def open(self) -> None:
+        """Connections are made on demand."""
+
+    async def close(self) -> None:
+        await self._pool.close()
+
+    async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        """Check that the stream is usable. It stores no token, so the claim is remembered only here."""
+        async with self._connection() as connection:
+            await self._read_stream(connection)
+        return await super().claim(token, holder)
+
+    async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
+        if attempt.effect not in self._templates:
+            return unknown_effect(attempt)
+        try:
+            return await self._publish(self._templates[attempt.effect], token, attempt)
+        except NotBindable as error:
+            return failed(error)
+
+    @asynccontextmanager
+    async def _connection(self) -> AsyncIterator[Connection]:
+        try:
+            connection = await self._pool.acquire()
+            try:
+                yield connection
+            finally:
+                connection.busy = False
+        except NotDelivered as error:
+            raise unavailable(self.name, f"stream {self._stream}: {error}", "check the server and the stream") from None
+
+    async def _read_stream(self, connection: Connection) -> None:
+        try:
+            info = await connection.request(f"$JS.API.STREAM.INFO.{self._stream}")
+        except NoAnswer as error:
+            raise NotDelivered(f"cannot read its configuration: {error}") from None
+        if "error" in info:
+            raise NotDelivered(info["error"].get("description"))
+        config = info["config"]
+        if config.get("no_ack") or not config.get("duplicate_window"):
+            raise NotDelivered("it must acknowledge messages and have a duplicate window")
+        self._subjects, self._window_ns = config.get("subjects", []), config["duplicate_window"]
+        durable = (config["storage"], config["retention"]) == ("file", "limits")
+        self.guarantee_reason = (
+            ""
+            if durable
+            else (
+                f"with {config['storage']} storage and {config['retention']} retention, a server restart can forget ids"
+            )
+        )
+
+    def _covers(self, subject: str) -> bool:
+        return any(overlaps(subject, each) for each in self._subjects)
+
+    async def _publish(self, template: MessageTemplate, token: FencingToken, attempt: Attempt) -> AttemptOutcome:
+        subject, body = template.bind(attempt)
+        headers = {
+            "Nats-Msg-Id": message_id(attempt.operation_id),
+            "Nats-Expected-Stream": self._stream,
+            "Fencepost-Digest": attempt.digest.hex(),
+            "Fencepost-Token": str(token),
+        }
+        started_ns = time.monotonic_ns()
+        async with self._connection() as connection:
+            if attempt.age_ns or not self._covers(subject):
+                await self._read_stream(connection)  # It can be edited at any time.
+            # The other half of the window is the margin for delivery and for clock error.
+            if attempt.age_ns and attempt.age_ns + time.monotonic_ns() - started_ns > self._window_ns // 2:
+                window = format_duration(self._window_ns)
+                why = f"it may have been published, and over half of the stream's {window} duplicate window has passed"
+                return doubt(why)
+            if not self._covers(subject):
+                why = f"stream {self._stream} does not include the subject {subject!r}"
+                # If no value could match, the configuration is at fault rather than the command.
+                return failed(why) if self._covers(template.pattern) else waits(why)
+            try:
+                ack = await connection.request(subject, body, headers)
+            except Denied as error:
+                return waits(str(error))
+            except NoAnswer as error:
+                return unknown(f"no acknowledgement: {error}")
+            if "error" in ack or not ack.get("seq"):
+                return _rejection(ack.get("error", {}))
+            duplicate = bool(ack.get("duplicate"))
+            if duplicate and await self._differs(connection, ack["seq"], attempt):
+                return failed(f"OPERATION_ID_REUSED: message {ack['seq']} has the same id and different content")
+        result = encode({"stream": self._stream, "sequence": ack["seq"]})
+        return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", duplicate)
+
+    async def _differs(self, connection: Connection, sequence: int, attempt: Attempt) -> bool:
+        """The server compares only ids. If the original cannot be read, its acknowledgement stands."""
+        with suppress(NotDelivered, NoAnswer, KeyError):
+            reply = await connection.request(f"$JS.API.STREAM.MSG.GET.{self._stream}", encode({"seq": sequence}))
+            return attempt.digest.hex().encode() not in base64.b64decode(reply["message"]["hdrs"])
+        return False
+
+
+def _rejection(error: Mapping[str, Any]) -> AttemptOutcome:
+    code, text = error.get("err_code"), error.get("description", "the message is not stored yet")
+    if code in _TOO_LARGE:
+        return failed(text)
+    if code in _NOT_STORED or (code == _STORE_FAILED and text.startswith("maximum")):
+        return waits(text)
+    return unknown(text)

@@ -1,0 +1,159 @@
+"""Requests to a NATS server, with failures that say whether the request may have been delivered.
+
+A connection carries one request at a time, because the server's errors do not name a request. The library's own
+reconnection is off: it buffers messages, and could deliver one after the duplicate window has passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from ...raft.core.errors import ConfigurationError
+from ..common.payload_template import NotBindable
+from ..common.server_url import MALFORMED
+
+
+class NotDelivered(Exception):
+    """The request certainly reached no stream."""
+
+
+class Denied(NotDelivered):
+    """The user may not publish to this subject."""
+
+
+class NoAnswer(Exception):
+    """The request may have been executed."""
+
+
+class Pool:
+    """Connections to the servers of ``nats://credentials@host:port,host:port``."""
+
+    def __init__(self, resource: str, url: str, connect_ns: int, answer_ns: int) -> None:
+        parts = urlsplit(url)
+        hosts = parts.netloc.rpartition("@")[2].split(",")
+        if parts.path.strip("/") or parts.query or parts.fragment or not all(hosts):
+            raise ConfigurationError(f"resource {resource!r}: its url {MALFORMED}")
+        # Credentials are kept out of the addresses, which appear in errors.
+        self._servers = [f"{parts.scheme}://{host}" for host in hosts]
+        user = unquote(parts.username or "") or None
+        self._login = {"token": user} if parts.password is None else {"user": user, "password": unquote(parts.password)}
+        self._connect_s, self._answer_s = connect_ns / 1e9, answer_ns / 1e9
+        self._connections: list[Connection] = []
+
+    async def acquire(self) -> Connection:
+        """A connection for the caller alone, until it clears ``busy``. Raises :class:`NotDelivered`."""
+        self._connections = [each for each in self._connections if not each.client.is_closed]
+        for connection in self._connections:
+            if not connection.busy:
+                connection.busy = True
+                return connection
+        failures = []
+        for server in list(self._servers):
+            connection = Connection(self._answer_s)
+            self._connections.append(connection)
+            try:
+                await connection.connect(server, self._login, self._connect_s)
+                return connection
+            except NotDelivered as error:
+                failures.append(f"{server}: {error}")
+                self._servers.remove(server)
+                self._servers.append(server)
+        raise NotDelivered("cannot connect to " + "; ".join(failures))
+
+    async def close(self) -> None:
+        while self._connections:
+            await self._connections.pop().close()
+
+
+class Connection:
+    def __init__(self, answer_s: float) -> None:
+        try:
+            from nats.aio.client import Client
+        except ImportError:
+            raise ConfigurationError(
+                "a resource of kind nats needs nats-py", next_step="pip install '/path/to/fencepost[nats]'"
+            ) from None
+        self.client: Any = Client()
+        self.busy = True
+        self._answer_s = answer_s
+        self._inbox = self.client.new_inbox()
+        self._requests = 0
+        self._events: asyncio.Queue[Any] = asyncio.Queue()
+        """Replies and errors, in order of arrival."""
+
+    async def connect(self, server: str, login: dict[str, Any], timeout_s: float) -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.client.connect(
+                    server,
+                    name="fencepost",
+                    connect_timeout=timeout_s,
+                    allow_reconnect=False,
+                    max_reconnect_attempts=1,  # These two also apply to the first connection, and 0 means no limit.
+                    reconnect_time_wait=0,
+                    error_cb=self._events.put,
+                    closed_cb=self._closed,
+                    **login,
+                )
+                await self.client.subscribe(f"{self._inbox}.*", cb=self._events.put)
+                await self.client.flush(timeout_s)  # connect() also succeeds if the server hangs up in the handshake.
+        except BaseException as error:  # Cancellation, too, must close the socket.
+            cause = error if self._events.empty() else self._events.get_nowait()
+            await self.close()
+            if not isinstance(error, Exception):
+                raise
+            raise NotDelivered(_text(cause)) from None
+
+    async def _closed(self) -> None:
+        self._events.put_nowait(self.client.last_error or ConnectionError("the connection was closed"))
+
+    async def request(self, subject: str, body: bytes = b"", headers: dict[str, str] | None = None) -> dict[str, Any]:
+        """JetStream's reply. Raises :class:`NotDelivered`, :class:`NoAnswer`, or :class:`NotBindable` if too large."""
+        # The server counts the headers and disconnects; the library checks only the body.
+        size = len(body) + len("NATS/1.0\r\n\r\n") + sum(len(f"{k}: {v}\r\n") for k, v in (headers or {}).items())
+        if size > self.client.max_payload:
+            raise NotBindable(f"the message has {size} bytes; the server's max_payload is {self.client.max_payload}")
+        if not self.client.is_connected:
+            raise NotDelivered("the connection was lost")
+        self._requests += 1
+        inbox = f"{self._inbox}.{self._requests}"
+        try:
+            async with asyncio.timeout(self._answer_s):
+                await self.client.publish(subject, body, reply=inbox, headers=headers)
+                return await self._reply(inbox)
+        except NotDelivered:
+            raise
+        except BaseException as error:  # Also on cancellation: a late error would be taken for the next request's.
+            await self.close()
+            if not isinstance(error, Exception):
+                raise
+            raise NoAnswer(_text(error)) from None
+
+    async def _reply(self, inbox: str) -> dict[str, Any]:
+        while True:
+            event = await self._events.get()
+            if isinstance(event, Exception):
+                raise Denied(str(event)) if "permissions violation for publish" in str(event).lower() else event
+            if event.subject != inbox:
+                continue
+            if (event.headers or {}).get("Status") == "503":
+                raise NotDelivered("JetStream is not responding")
+            with suppress(ValueError):  # An ordinary subscriber may reply too, with anything.
+                reply = json.loads(event.data)
+                if isinstance(reply, dict) and ("stream" in reply or "io.nats.jetstream" in str(reply.get("type"))):
+                    return reply
+
+    async def close(self) -> None:
+        # The library's close flushes first, which never ends if the server has stopped reading.
+        with suppress(AttributeError):
+            self.client._transport._io_writer.transport.abort()
+        with suppress(Exception):  # It raises if it never connected.
+            await self.client.close()
+
+
+def _text(error: BaseException) -> str:
+    return str(error) or type(error).__name__

@@ -1,0 +1,75 @@
+"""Builds a message's subject, id and body from a command."""
+
+from __future__ import annotations
+
+import re
+import string
+from itertools import zip_longest
+from typing import Any
+from urllib.parse import quote
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.ports import Attempt
+from ..common.payload_escaping import document
+from ..common.payload_template import NotBindable, Template, Values
+
+SUBJECT_BYTES_MAX = 2048
+"""By default, a server disconnects a client whose protocol line exceeds 4 KiB."""
+
+_RESERVED = r".*>\s\x00-\x1f\x7f"
+
+
+class MessageTemplate:
+    """One effect. Raises :class:`ConfigurationError` if it can never work."""
+
+    def __init__(self, resource: str, effect: str, subject: str, body: str, content_type: str) -> None:
+        try:
+            self._subject = Template(subject, lambda _slot: _escape)
+            self._body = Template(body or "{payload}", document(content_type))
+            self.pattern = _pattern(subject)
+        except ValueError as error:
+            raise ConfigurationError(f"resource {resource!r}, effect {effect!r}: {error}") from None
+
+    def bind(self, attempt: Attempt) -> tuple[str, bytes]:
+        """The subject and body. Raises :class:`NotBindable`."""
+        values = Values(attempt)
+        subject = self._subject.fill(values)
+        if len(subject.encode()) > SUBJECT_BYTES_MAX:
+            raise NotBindable(f"the subject is longer than {SUBJECT_BYTES_MAX} bytes")
+        if "" in subject.split("."):
+            raise NotBindable(f"an empty value leaves an empty token in the subject {subject!r}")
+        return subject, self._body.bytes(values)
+
+
+def _pattern(subject: str) -> str:
+    """The subject with ``*`` for each token that contains a field. Raises ValueError."""
+    parts = list(string.Formatter().parse(subject))
+    tokens = "".join(literal + "{}" * (name is not None) for literal, name, _, _ in parts).split(".")
+    if any(form == "raw" for _, _, form, _ in parts):
+        raise ValueError("a subject cannot have :raw fields; use one field per token")
+    if not all(re.fullmatch(f"[^{_RESERVED}]+", token) for token in tokens):
+        raise ValueError("a subject cannot contain wildcards, whitespace or empty tokens")
+    if tokens[0].startswith("{}"):
+        raise ValueError("a subject must begin with fixed text, so that a value cannot select a system subject")
+    return ".".join("*" if "{}" in token else token for token in tokens)
+
+
+def _escape(text: str, value: Any) -> str:
+    if value is None:
+        raise ValueError("is null, which cannot be part of a subject")
+    return re.sub(f"[%{_RESERVED}]", lambda found: "".join(f"%{byte:02X}" for byte in found[0].encode()), text)
+
+
+def overlaps(subject: str, stream_subject: str) -> bool:
+    """Whether a stream's subject covers ``subject``, or some value of its ``*`` tokens."""
+    for ours, theirs in zip_longest(subject.split("."), stream_subject.split(".")):
+        if ours and theirs == ">":
+            return True
+        if not ours or not theirs or (ours != theirs and "*" not in (ours, theirs)):
+            return False
+    return True
+
+
+def message_id(operation_id: str) -> str:
+    """Distinct ids must stay distinct although headers are trimmed. Older servers also find header names in values."""
+    return quote(operation_id, safe=string.punctuation.replace("%", "")).replace("Nats-", "Nats%2D")
