@@ -11,7 +11,7 @@ from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
 from ..raft.core.token import token_json
 from ..raft.node.admin.members import configuration_json
-from ..raft.outbox.codec import Command, Dispatch, Election, Outcome, OutcomeRow, Resolve, decode
+from ..raft.outbox.codec import Command, Dispatch, Election, Outcome, OutcomeRow, Resolve, Retention, decode
 from ..raft.outbox.transitions import Finding, Verdict
 from ..raft.values import json_or_text
 from .output import retention_text, token_text
@@ -109,7 +109,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "tick":
             return "tick: something waited for this time"
         case "retention":
-            return f"retention: {retention_text(content['window_ns'], content['ended_max'])}"
+            return f"retention: {retention_text(Retention(content['window_ns']).age_limit_ns, content['ended_max'])}"
         case "configuration":
             return f"configuration: voters {' '.join(content['voters'])}" + _rest(content)
         case "embedded":

@@ -90,13 +90,13 @@ def check_configuration(configuration: Configuration) -> None:
     learners, learners_next = set(configuration.learners), set(configuration.learners_next)
     for word in (*configuration.members, *configuration.retired, *dict(configuration.addresses).values()):
         if not word or " " in word or not word.isprintable():
-            raise ConfigurationInvalid(f"{word!r} is no node id or address: one word that can be printed")
+            raise ConfigurationInvalid(f"{word!r} is not a valid node id or address: use one printable word")
     if not voters:
         raise ConfigurationInvalid("there would be no voter left")
     if learners & (voters | outgoing):
         raise ConfigurationInvalid(f"{_sorted(learners & (voters | outgoing))} are both learners and voters")
     if not learners_next <= outgoing or learners_next & voters:
-        raise ConfigurationInvalid(f"{_sorted(learners_next)} become learners later, but are no outgoing voters")
+        raise ConfigurationInvalid(f"{_sorted(learners_next)} become learners later, but are not outgoing voters")
     if not outgoing and configuration.auto_leave:
         raise ConfigurationInvalid("only a joint configuration is left")
 
@@ -123,7 +123,7 @@ def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configura
             learners.discard(node_id)
             learners_next.discard(node_id)
         elif address and node_id not in voters | outgoing | learners:
-            raise ConfigurationInvalid(f"{node_id} is no member")
+            raise ConfigurationInvalid(f"{node_id} is not a member")
         if address and kind is not ChangeKind.REMOVE:
             addresses[node_id] = address
     stay = voters | learners | learners_next
@@ -211,7 +211,7 @@ def decode_configuration(data: bytes) -> Configuration:
             elif name == "address" and len(rest) == 2:
                 addresses.append((rest[0], rest[1]))
             else:
-                raise ConfigurationInvalid(f"{line!r} is no part of a configuration")
+                raise ConfigurationInvalid(f"{line!r} is not part of a configuration")
         made = Configuration(
             parts.get("voters", ()),
             parts.get("outgoing", ()),

@@ -118,7 +118,7 @@ def handle_pre_vote(state: RaftState, source: str, message: PreVote) -> None:
     """Answer without changing anything here: a granted pre-vote raises no term (S01, S02)."""
     configuration = state.committed_configuration()
     if source in configuration.retired and source not in configuration.members:
-        reason = "removed"  # For good: ids are not used again. It need not go on asking (S02).
+        reason = "removed"  # For good: ids cannot be reused. It need not go on asking (S02).
     elif state.has_live_leader() and source != state.leader:
         reason = "leader-alive"
     elif message.term == state.current_term and state.voted_for not in ("", source):

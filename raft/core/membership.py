@@ -76,7 +76,7 @@ def _next_configuration(
 def _refuse_retired(before: Configuration, after: Configuration) -> None:
     for node_id in after.members:
         if node_id in before.retired and node_id not in before.members:
-            raise ConfigurationInvalid(f"{node_id} was removed, and ids are not used again: give it a new one")
+            raise ConfigurationInvalid(f"{node_id} was removed, and ids cannot be reused: give it a new one")
 
 
 def _not_caught_up(state: RaftState, after: Configuration) -> str:
@@ -86,7 +86,7 @@ def _not_caught_up(state: RaftState, after: Configuration) -> str:
             continue
         progress = state.progress.get(node_id)
         if progress is None:
-            return f"{node_id} is no learner: add it as one first"
+            return f"{node_id} is not a learner: add it as one first"
         behind = state.log.last_index - progress.match_index
         silent = state.now - progress.contact_at
         if not progress.heard:
@@ -101,7 +101,7 @@ def _not_caught_up(state: RaftState, after: Configuration) -> str:
     contacts = {peer: progress.contact_at for peer, progress in state.progress.items() if progress.heard}
     contacts[state.node_id] = state.now
     if state.now - quorum_value(after, contacts) >= state.options.election_timeout:
-        return "of the voters that there would be, too few were heard of lately"
+        return "too few of the resulting voters have responded recently"
     return ""
 
 

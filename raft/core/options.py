@@ -103,9 +103,7 @@ class Options:
         if not 0 <= self.clock_drift_ppm < 500_000:
             raise ConfigurationError("clock drift must be between 0 and half of a clock's rate")
         if self.lease_reads and not self.check_quorum:
-            raise ConfigurationError(
-                "a lease rests on followers that stick to their leader: lease_reads needs check_quorum"
-            )
+            raise ConfigurationError("lease_reads needs check_quorum")
 
     def at_the_fastest(self, interval: int) -> int:
         """How much of an interval of other nodes' clocks has surely not passed, by this one's: nanoseconds."""

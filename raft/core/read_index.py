@@ -93,7 +93,7 @@ def _forward(state: RaftState, request_ids: list[int]) -> None:
 
 def handle_read_index(state: RaftState, source: str, message: ReadIndex) -> None:
     if message.term > state.current_term:
-        state.become_follower(message.term, "", "higher term in a question for a read")
+        state.become_follower(message.term, "", "higher term in a read request")
     if state.role is not Role.LEADER or source not in state.progress:
         state.send(source, ReadIndexResponse(state.current_term, message.batch, 0))
         return

@@ -44,15 +44,15 @@ def _best_target(state: RaftState) -> str:
 
 def _why_not(state: RaftState, target: str) -> str:
     if not target:
-        return "no other voter was heard of lately"
+        return "no other voter has responded recently"
     if target == state.node_id:
         return f"{target} leads already"
     if state.transfer is not None:
         return f"leadership is being handed over to {state.transfer.target}"
     if not state.configuration.is_voter(target):
-        return f"{target} is no voter"
+        return f"{target} is not a voter"
     if not _heard_lately(state, target):
-        return f"{target} was not heard of lately"
+        return f"{target} has not responded recently"
     return ""
 
 

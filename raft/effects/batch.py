@@ -108,7 +108,7 @@ def checked_answer(resource: str, answer: object) -> Answered:
     fields: tuple[Any, ...] = tuple(answer) if isinstance(answer, Answered) else (None, None)
     found, result = fields
     if not isinstance(answer, Answered) or not isinstance(found, Found) or type(result) is not bytes:
-        raise TypeError(f"resource {resource!r} answers a question with {answer!r:.200}")
+        raise TypeError(f"resource {resource!r} answered a query with {answer!r:.200}")
     return answer if len(answer.result) <= RESULT_BYTES_MAX else answer._replace(result=b"null")
 
 

@@ -244,7 +244,7 @@ class EffectsCoordinator:
         if self._tenure is None:
             return ""
         if operation.not_before_ns > self._node_loop.cluster_time_ns():
-            return "its time has not come"
+            return "its not-before time has not been reached"
         status = self._tenure.status(operation.resource)
         if status["activation"] != ActivationState.ACTIVE.value:
             return f"resource {operation.resource!r} is {status['activation']}: {status['last_error']}".rstrip(": ")

@@ -189,9 +189,9 @@ class Dispatcher:
         """Why an operation that may have been applied is not repeated; empty if it may be."""
         if operation.lost >= self._policy.of(operation.effect).lost_max:
             # A command whose leaders keep dying may be what kills them.
-            return "every executor went away before its outcome was known; it may have been applied"
+            return "too many attempts were lost with their leader; it may have been applied"
         if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._latest_time_ns(operation)):
-            return "an attempt may have been applied, and its key may be forgotten there by now"
+            return "an attempt may have been applied, and its idempotency key may have expired"
         return ""
 
     def _give_up(self, batch: Batch, given_up: list[str]) -> None:

@@ -71,7 +71,7 @@ class InDoubtResolver:
 
         async def query() -> Answered:
             # A hung query would block all others.
-            async with bounded(within_s, f"resource {resource.name!r} to a question"):
+            async with bounded(within_s, f"resource {resource.name!r} to a query"):
                 return checked_answer(resource.name, await resource.query(attempt))
 
         self._context.runtime.run(query, answered)

@@ -34,7 +34,7 @@ def consistency_of(text: Any, default: Consistency) -> Consistency:
     if not text:
         return default
     if text not in list(Consistency):
-        raise CommandInvalid(f"no consistency {text!r}", next_step="one of: " + ", ".join(Consistency))
+        raise CommandInvalid(f"unknown consistency {text!r}", next_step="one of: " + ", ".join(Consistency))
     return Consistency(text)
 
 
@@ -109,7 +109,7 @@ class _PendingRead:
 
     def expired(self) -> None:
         error = NotLeader(
-            "no quorum has confirmed in time that what this node knows is current",
-            next_step="ask again or another node, or ask for what is here, however old: consistency=stale",
+            "no quorum confirmed the read in time",
+            next_step="retry, try another node, or accept possibly outdated data with consistency=stale",
         )
         self._done(None, error)

@@ -279,13 +279,13 @@ class ClientService(LoopObserver):
 
 def _expired(operation_id: str) -> OperationIdExpired:
     return OperationIdExpired(
-        f"operation id {operation_id!r} is older than what is remembered; whether it was executed once is not known",
+        f"operation id {operation_id!r} is older than the retention; it may already have been executed",
         next_step="look at the resource; if it was not executed, submit it under a new id",
     )
 
 
 def _doubt(operation: Operation) -> str:
-    return f"and in doubt: {operation.error or 'its executor went away'}"
+    return f"and in doubt: {operation.error or 'its leader was lost during the attempt'}"
 
 
 def _unknown_answer(request_id: int, operation: Operation, replayed: bool, why: str) -> Answer:

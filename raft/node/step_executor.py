@@ -168,7 +168,7 @@ class StepExecutor:
                 AcknowledgedLost(
                     f"node {peer} acknowledged the entries up to {lost.acknowledged} to {raft.node_id}, the leader of "
                     f"term {raft.current_term}, and now has none beyond {lost.may_match} that match: its data "
-                    "directory was put back to an older copy, or its disk lost what it had synced",
+                    "directory was replaced by an older copy, or its disk lost what it had synced",
                     next_step=f"stop {peer} and replace it by a node under a new name; fencepost explain "
                     "ACKNOWLEDGED_LOST",
                 ),

@@ -170,7 +170,7 @@ def _load_operations(state: OutboxState, chunk: bytes) -> None:
             operation.place = operation.index  # Of a version that knew no other places.
         terms += operation_terms(operation)
         if operation.operation_id in state.operations or operation.index in state.by_index:
-            raise _corrupt(f"operation {operation.operation_id!r} at index {operation.index} stands in it twice")
+            raise _corrupt(f"operation {operation.operation_id!r} at index {operation.index} appears twice")
         state.operations[operation.operation_id] = operation
         state.by_index[operation.index] = operation
         state.in_order.append(operation)
@@ -206,7 +206,7 @@ def _check_terms(state: OutboxState, head: Head) -> None:
     state.terms = sum_of(state.terms + other_terms(state))
     if head.terms >= 0 and state.terms != head.terms:
         raise StateMiscounted(
-            "outbox snapshot holds another state than the machine did that it was taken of: it does not add up",
+            "outbox snapshot does not add up to the digest of the state it was taken from",
             next_step="take the snapshot of another node; fencepost explain STATE_DIVERGED",
         )
 

@@ -160,7 +160,9 @@ def _commands(out: _Scrape, node: AssembledNode) -> None:
     out.gauge("commands_remembered", "Commands in the state, including finished ones.").add(len(machine.operations))
     out.counter("commands_forgotten", "Finished commands removed by retention.").add(machine.forgotten)
     out.gauge("done_watermark", "Every command up to this index has finished.").add(machine.done_watermark)
-    out.gauge("retention_seconds", "How long finished commands are kept; 0 is no limit.").add(retention.window_ns / 1e9)
+    out.gauge("retention_seconds", "How long finished commands are kept; 0 is no limit.").add(
+        retention.age_limit_ns / 1e9
+    )
     out.gauge("retention_commands", "How many finished commands are kept; 0 is no limit.").add(retention.ended_max)
     ages_ns: Counter[str] = Counter()
     for resource, pending in machine.pending.items():

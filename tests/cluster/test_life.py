@@ -125,7 +125,7 @@ async def test_the_life_of_commands_over_two_dead_leaders_s50_s51_s52(
     before = {name: await shell.shows(name) for name in ("p1", "p2", "soon")}
     assert states(before["p1"]) == ["committed", "dispatched", "retry-wait", "dispatched", "dead"]
     assert (before["p1"]["attempt"], before["p1"]["failures"], before["p2"]["state"]) == (2, 2, "committed")
-    assert before["soon"]["waiting_reason"] == "its time has not come"
+    assert before["soon"]["waiting_reason"] == "its not-before time has not been reached"
     assert (await shell.shows("late"))["attempt"] == 0
     cancelled = await shell.types("command", "cancel", "never", "--note", "ordered twice")
     assert (cancelled["did"], cancelled["definite"], cancelled["state"]) == ("cancelled", True, "cancelled")

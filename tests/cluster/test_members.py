@@ -100,7 +100,7 @@ async def test_members_come_and_go_under_load_s28_s57(make_cluster: Callable[...
         cluster.start(leader)
         ran = await command(cluster, "member", "add", leader, cluster.peers[leader])
         assert (ran.code, ran.error()["code"]) == (6, "CHANGE_REFUSED")
-        assert "ids are not used again" in ran.error()["message"]
+        assert "ids cannot be reused" in ran.error()["message"]
         now = await cluster.ready(besides=[leader])
         done += await submitted(client, [credit("last")])
         assert (await cluster.ready(besides=[leader]))["term"] == now["term"]

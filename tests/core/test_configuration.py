@@ -138,7 +138,7 @@ def test_an_address_changes_and_nothing_else() -> None:
     moved = change_simply(THREE_VOTERS, [Change(UPDATE, "n2", "elsewhere:7000")])
     assert moved == THREE_VOTERS._replace(addresses=(("n2", "elsewhere:7000"),))
     assert change_simply(moved, [Change(UPDATE, "n2")]) == moved
-    with pytest.raises(ConfigurationInvalid, match="n9 is no member"):
+    with pytest.raises(ConfigurationInvalid, match="n9 is not a member"):
         change_simply(THREE_VOTERS, [Change(UPDATE, "n9", "elsewhere:7000")])
 
 
@@ -164,10 +164,10 @@ def test_contradictions_are_refused(contradiction: Configuration) -> None:
 @pytest.mark.parametrize("word", ["", "n 4", "n4\n", "\tn4", "n4\x00", "n4\u2028", "\ud800"])
 def test_an_id_or_address_that_the_log_could_not_hold_is_refused(word: str) -> None:
     """Committed, it would stop every node that reads it, at every start."""
-    with pytest.raises(ConfigurationInvalid, match="one word"):
+    with pytest.raises(ConfigurationInvalid, match="one printable word"):
         change_simply(THREE_VOTERS, [Change(VOTER, word)])
     if word:
-        with pytest.raises(ConfigurationInvalid, match="one word"):
+        with pytest.raises(ConfigurationInvalid, match="one printable word"):
             joint(Change(VOTER, "n4", word))
 
 

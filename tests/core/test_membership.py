@@ -165,7 +165,7 @@ def test_an_id_that_was_removed_never_comes_back() -> None:
     commit(lone, "n2", "n3")
     for change in (Change(VOTER, "n4"), Change(LEARNER, "n4")):
         refused = lone.change(change, unchecked=True)
-        assert refused == ("CHANGE_REFUSED", "n1", "n4 was removed, and ids are not used again: give it a new one")
+        assert refused == ("CHANGE_REFUSED", "n1", "n4 was removed, and ids cannot be reused: give it a new one")
     # Nor through a joint configuration, beside others.
     assert lone.change(Change(VOTER, "n5"), Change(VOTER, "n4"), unchecked=True)[0] == "CHANGE_REFUSED"
 
@@ -175,7 +175,7 @@ def test_an_id_that_was_removed_never_comes_back() -> None:
 
 def test_a_voter_has_been_a_learner_that_was_heard_of_lately_and_has_caught_up() -> None:
     lone = leading(Configuration(THREE, learners=("n4",)), options=Options(promotion_lag_max=3))
-    assert lone.change(Change(VOTER, "n5")) == ("NOT_CAUGHT_UP", "n1", "n5 is no learner: add it as one first")
+    assert lone.change(Change(VOTER, "n5")) == ("NOT_CAUGHT_UP", "n1", "n5 is not a learner: add it as one first")
     assert lone.change(Change(VOTER, "n4")) == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 1, last seen never")
     lone.propose(*[b"x"] * 4)
     commit(lone, "n2", "n3")
@@ -222,7 +222,7 @@ def test_removing_a_voter_that_answers_is_refused_where_the_rest_does_not() -> N
     lone.now += SECOND // 2
     for change in (Change(REMOVE, "n2"), Change(LEARNER, "n2")):
         refused = lone.change(change)
-        assert refused == ("NOT_CAUGHT_UP", "n1", "of the voters that there would be, too few were heard of lately")
+        assert refused == ("NOT_CAUGHT_UP", "n1", "too few of the resulting voters have responded recently")
     assert isinstance(lone.change(Change(REMOVE, "n3")), Accepted)  # The silent one may go.
 
 
@@ -357,7 +357,7 @@ def test_a_removed_leader_that_is_told_not_to_step_down_takes_no_proposals() -> 
     lone.change(Change(REMOVE, "n1"))
     commit(lone, "n2", "n3")
     assert (lone.raft.commit_index, lone.raft.role) == (2, Role.LEADER)
-    assert lone.propose(b"x") == ("NOT_LEADER", "", "this leader is no voter any more")
+    assert lone.propose(b"x") == ("NOT_LEADER", "", "this leader is no longer a voter")
 
 
 def test_a_removed_member_hears_of_it_and_is_forgotten_then() -> None:

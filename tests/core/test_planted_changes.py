@@ -152,7 +152,7 @@ FAULTS = (
         ),
     ),
     Fault(
-        "a node campaigns though a snapshot says that it is no voter (S27)",
+        "a node campaigns though a snapshot says that it is not a voter (S27)",
         RaftState.reset_log,
         "self._configurations = [(snapshot.configuration_index, snapshot.configuration)]",
         "pass",

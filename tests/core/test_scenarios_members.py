@@ -329,7 +329,7 @@ def test_s28_voter_that_never_starts_costs_no_quorum() -> None:
     world.run_for(TIMEOUT)
     world.crash("n3")
     refused = world.change("n1", Change(VOTER, "n4"))
-    assert refused == Refused("NOT_CAUGHT_UP", "n1", "n4 is no learner: add it as one first")
+    assert refused == Refused("NOT_CAUGHT_UP", "n1", "n4 is not a learner: add it as one first")
     commit(world, "n1", world.change("n1", Change(LEARNER, "n4")))
     for number in range(5):
         commit(world, "n1", world.propose("n1", b"%d" % number))

@@ -106,9 +106,9 @@ def test_the_same_transfer_again_changes_nothing_and_another_one_is_refused() ->
     ("target", "why"),
     [
         ("n1", "n1 leads already"),
-        ("n4", "n4 is no voter"),
-        ("n9", "n9 is no voter"),
-        ("n3", "n3 was not heard of lately"),
+        ("n4", "n4 is not a voter"),
+        ("n9", "n9 is not a voter"),
+        ("n3", "n3 has not responded recently"),
     ],
 )
 def test_targets_that_cannot_take_over_are_refused(target: str, why: str) -> None:
@@ -124,13 +124,13 @@ def test_a_voter_that_has_not_answered_in_this_term_is_no_target() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.acknowledge("n2", 1)
-    assert lone.transfer("n3") == Refused("TRANSFER_REFUSED", "n1", "n3 was not heard of lately")
+    assert lone.transfer("n3") == Refused("TRANSFER_REFUSED", "n1", "n3 has not responded recently")
     assert lone.transfer()[0] == "n2"
 
 
 def test_with_nobody_there_is_nobody_to_hand_over_to() -> None:
     lone = leader(Configuration(("n1",)))
-    assert lone.transfer() == Refused("TRANSFER_REFUSED", "n1", "no other voter was heard of lately")
+    assert lone.transfer() == Refused("TRANSFER_REFUSED", "n1", "no other voter has responded recently")
     follower = Lone(term=1)
     follower.append(1, (0, 0), source="n3")
     assert follower.transfer("n3") == Refused("NOT_LEADER", "n3")
@@ -156,7 +156,7 @@ def test_a_transfer_that_takes_too_long_ends_and_the_leader_serves_on() -> None:
 def test_who_is_on_the_way_out_is_no_target() -> None:
     lone = leader(Configuration(FIVE))
     lone.change(Change(ChangeKind.REMOVE, "n2"))
-    assert lone.transfer("n2") == Refused("TRANSFER_REFUSED", "n1", "n2 is no voter")
+    assert lone.transfer("n2") == Refused("TRANSFER_REFUSED", "n1", "n2 is not a voter")
 
 
 def test_a_transfer_dies_with_the_term() -> None:

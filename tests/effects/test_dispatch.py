@@ -163,7 +163,7 @@ def test_s51_a_command_whose_executors_vanish_again_and_again_is_given_up(querya
         leader = world.active_leader()
         ends = OperationState.DEAD if queryable else OperationState.IN_DOUBT
         world.until(lambda: leader.operation("killer").state is ends)
-        assert any("every executor went away" in row.note for row in leader.operation("killer").history)
+        assert any("lost with their leader" in row.note for row in leader.operation("killer").history)
         assert ("its resource says not applied" in leader.operation("killer").error) is queryable
         world.done(leader, "innocent")
         assert executed(world) == ["innocent"]

@@ -436,7 +436,7 @@ def test_past_the_horizon_nothing_that_may_have_been_applied_is_repeated() -> No
             node.resource.release()
         world.until(lambda: new.operation("a").state is OperationState.IN_DOUBT, within_s=20)
         assert executed(world) == ["a"]
-        assert "its key may be forgotten" in new.operation("a").error
+        assert "key may have expired" in new.operation("a").error
 
 
 def test_a_redriven_command_is_as_young_as_a_new_one() -> None:

@@ -203,16 +203,16 @@ def test_a_transfer_that_fails_is_told_with_the_reason_and_dispatch_goes_on() ->
         network.drops = lambda source, to, message: isinstance(message, TimeoutNow)
         error = world.error(old, "cluster.transfer_leader")
         assert error.outcome is Outcome.RETRY
-        assert "this node leads on" in error.message
+        assert "this node is still the leader" in error.message
         assert old.leads
         world.done(old, "a")
-        for target, words in ((old.name, "leads already"), ("n9", "no voter")):
+        for target, words in ((old.name, "leads already"), ("n9", "not a voter")):
             assert words in world.error(old, "cluster.transfer_leader", target=target).message
         world.done(old, "b")
         gone = others(world, old)[0]
         world.isolate(gone.name)
         world.advance(2 * ELECTION_S)
-        assert "not heard of lately" in world.error(old, "cluster.transfer_leader", target=gone.name).message
+        assert "not responded recently" in world.error(old, "cluster.transfer_leader", target=gone.name).message
         world.done(old, "c")
 
 

@@ -77,7 +77,7 @@ def test_s28_a_voter_that_never_starts_becomes_a_learner_and_costs_nobody_the_qu
         world.until(lambda: world.heard(request))
         error = world.connection.errors[request]
         assert error.outcome is Outcome.RETRY
-        assert "n4 was added as a learner and is no voter yet" in error.message
+        assert "n4 was added as a learner and is not a voter yet" in error.message
         assert "last seen never" in error.message
         assert "behind by " in error.message
         assert error.next_step == "fencepost member promote n4"
@@ -127,7 +127,7 @@ def test_s02_a_removed_node_disturbs_nobody_and_its_id_is_not_used_again() -> No
         world.done(leader, "a")
         error = world.error(leader, "member.add", node=gone.name, address="elsewhere:1")
         assert error.outcome is Outcome.REFUSED
-        assert "was removed, and ids are not used again" in error.message
+        assert "was removed, and ids cannot be reused" in error.message
         assert "removed already" in world.error(leader, "member.remove", node=gone.name).message
 
 
@@ -148,17 +148,17 @@ def test_a_leader_that_removes_itself_is_answered_and_leads_no_more() -> None:
     ("method", "parameters", "words"),
     [
         ("member.add", {"node": "n2", "address": "x:1"}, "n2 is a member of this cluster already"),
-        ("member.add", {"node": "n4", "address": "x"}, "is no address"),
-        ("member.add", {"node": "n4", "address": "a b:1"}, "is no address"),
-        ("member.add", {"node": "n4"}, "is no address"),
-        ("member.add", {"node": "n 4", "address": "x:1"}, "is no id of a node"),
-        ("member.add", {"address": "x:1"}, "is no id of a node"),
+        ("member.add", {"node": "n4", "address": "x"}, "is not a valid peer address"),
+        ("member.add", {"node": "n4", "address": "a b:1"}, "is not a valid peer address"),
+        ("member.add", {"node": "n4"}, "is not a valid peer address"),
+        ("member.add", {"node": "n 4", "address": "x:1"}, "is not a valid node id"),
+        ("member.add", {"address": "x:1"}, "is not a valid node id"),
         ("member.add", {"node": "n4", "address": "n2:1"}, "is the address of n2"),
         ("member.add", {"node": "n4", "address": "x:1", "timeout_s": -1}, "timeout_s"),
         ("member.add", {"node": "n4", "address": "x:1", "timeout_s": "soon"}, "parameters of member.add"),
         ("member.promote", {"node": "n2"}, "is a voter already"),
-        ("member.promote", {"node": "n9"}, "is no learner"),
-        ("member.remove", {"node": "n9"}, "is no member"),
+        ("member.promote", {"node": "n9"}, "is not a learner"),
+        ("member.remove", {"node": "n9"}, "is not a member"),
     ],
 )
 def test_what_can_never_be_is_refused_at_once_with_the_reason(

@@ -1,4 +1,4 @@
-"""A node whose directory was put back to an older copy of itself: found out by its leader, told, and stopped (S21)."""
+"""A node whose directory was replaced by an older copy of itself: found out by its leader, told, and stopped (S21)."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ class BackupCalls:
             return raft.snapshot
         if applied + 1 < raft.log.window_start:
             # The label needs the time of that entry, which is no longer in memory.
-            raise Busy("this node is still applying what is committed; nothing was begun", next_step="ask again")
+            raise Busy("this node is still applying committed entries", next_step="ask again")
         if not applied or not raft.configuration_at(applied)[1].voters:
             raise NotFound("this node has applied nothing yet", next_step="fencepost status")
         return label_at(raft, applied)

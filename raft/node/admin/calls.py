@@ -102,13 +102,13 @@ def timeout_of(parameters: dict[str, Any]) -> float:
     """``timeout_s`` of a call. Raises CommandInvalid, ValueError or TypeError."""
     seconds = float(parameters.get("timeout_s") or TIMEOUT_S)
     if not 0 < seconds <= TIMEOUT_MAX_S:
-        raise CommandInvalid(f"timeout_s of {seconds:g} is not above 0 and up to {TIMEOUT_MAX_S:g}")
+        raise CommandInvalid(f"timeout_s of {seconds:g} must be above 0 and at most {TIMEOUT_MAX_S:g}")
     return seconds
 
 
 def not_leader(leader: str, leader_address: Callable[[str], str]) -> NotLeader:
     if not leader:
-        return NotLeader("this node does not lead, and knows nobody who does", next_step="fencepost status")
+        return NotLeader("this node does not lead, and knows of no leader", next_step="fencepost status")
     return NotLeader(f"{leader} leads, at {leader_address(leader) or 'an address that is not known yet'}")
 
 

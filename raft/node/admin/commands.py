@@ -70,7 +70,7 @@ class CommandCalls:
             reply(_body(operation, "cancelled"), None)
             return
         if operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT:
-            raise _wrong(operation, "it can be cancelled no more")
+            raise _wrong(operation, "it can no longer be cancelled")
         call = self._call(parameters, reply, operation, "cancelled")
         # From now on none of its effects begins before its dispatch is committed, which is after this in the log.
         tenure.hold(operation)
@@ -86,7 +86,7 @@ class CommandCalls:
         """``id``, ``note``, ``not_applied`` (an operator's word), ``timeout_s``."""
         tenure, operation, note = self._find(parameters)
         if operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter is redriven")
+            raise _wrong(operation, "only a dead letter can be redriven")
         call = self._call(parameters, reply, operation, "redriven")
         entry = Redrive(operation.operation_id, note)
         doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
@@ -114,7 +114,7 @@ class CommandCalls:
         """``id``, ``note``, ``timeout_s``."""
         _, operation, note = self._find(parameters)
         if operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter is discarded")
+            raise _wrong(operation, "only a dead letter can be discarded")
         call = self._call(parameters, reply, operation, "discarded")
         self._propose(call, operation, Discard(operation.operation_id, note), "discarded")
 
@@ -123,21 +123,21 @@ class CommandCalls:
         tenure, operation, note = self._find(parameters)
         finding = _FINDINGS.get(str(parameters.get("as")))
         if finding is None:
-            raise CommandInvalid("as: write done or failed")
+            raise CommandInvalid("'as' must be done or failed")
         if not note:
             raise CommandInvalid("a resolution needs a note: who looked, and where", next_step="--note TEXT")
         result = parameters.get("result") or b""
         result = result.encode() if isinstance(result, str) else result
         if not isinstance(result, bytes):
-            raise CommandInvalid("a result is bytes, or text")
+            raise CommandInvalid("a result must be bytes or a string")
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
-            raise CommandInvalid(f"a result is that of what is done, and at most {PAYLOAD_BYTES_MAX} bytes")
+            raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
         if operation.state is OperationState.DEAD and finding is not Finding.DONE:
             raise _wrong(operation, "it counts as not applied already")
         active = operation.state not in TERMINAL and operation.state is not OperationState.IN_DOUBT
         retried = active and operation.unsure and tenure.has(operation.resource)
         if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
-            raise _wrong(operation, "only what is in doubt, or a dead letter, is resolved")
+            raise _wrong(operation, "only a command in doubt or a dead letter can be resolved")
         call = self._call(parameters, reply, operation, "resolved")
         entry = Resolve(operation.operation_id, finding, 0, None, result, note)
         if retried:
@@ -160,7 +160,7 @@ class CommandCalls:
         tenure = self.acting()
         require_leader(self.loop, self.leader_address)
         if tenure is None:
-            raise NotLeader("this leader does not know yet what others have committed", next_step="ask again")
+            raise NotLeader("this leader is still catching up", next_step="ask again")
         return tenure
 
     def _find(self, parameters: dict[str, Any]) -> tuple[Tenure, Operation, str]:
@@ -197,7 +197,7 @@ class _RequestSink(ProposalSink):
             if operation.state in TERMINAL:
                 self._call.fail(_wrong(operation, "it ended before it could be cancelled"))
             elif not operation.cancel_ns and operation.state is OperationState.IN_DOUBT:
-                self._call.fail(_wrong(operation, "it came in doubt before it could be cancelled"))
+                self._call.fail(_wrong(operation, "it went in doubt before it could be cancelled"))
             elif not operation.cancel_ns:
                 # The entry carried the token of an earlier term, so it was a no-op.
                 self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="ask again"))

@@ -58,7 +58,7 @@ class LogCalls:
             rows = [list(entry) for entry in entries or ()]
             reply({"entries": rows, "first_index": first, "commit_index": committed}, None)
         elif isinstance(error, NotFound):
-            reply(None, NotFound(error.message, next_step="it was given up meanwhile; ask again"))
+            reply(None, NotFound(error.message, next_step="the entries have just been compacted; try again"))
         else:
             reply(None, request_failure("reading the log", error, "log could not be read"))
 
@@ -77,5 +77,5 @@ def _count(parameters: dict[str, Any], name: str, default: int) -> int:
     if value is None:
         return default
     if type(value) is not int or value < 0:
-        raise CommandInvalid(f"{name} of {value!r} is no count")
+        raise CommandInvalid(f"{name} of {value!r} is not a non-negative integer")
     return value

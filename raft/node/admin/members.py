@@ -54,9 +54,9 @@ class MemberCalls:
         node, address = _node_id(parameters), str(parameters.get("address") or "")
         configuration = self.loop.raft.configuration
         if _ADDRESS.fullmatch(address) is None:
-            raise CommandInvalid(f"{address!r} is no address of a peer", next_step="write it as host:port")
+            raise CommandInvalid(f"{address!r} is not a valid peer address", next_step="write it as host:port")
         if node in configuration.retired:
-            raise _refused(f"{node} was removed, and ids are not used again", "give the new node a new id")
+            raise _refused(f"{node} was removed, and ids cannot be reused", "give the new node a new id")
         if node in configuration.learners:
             raise _refused(f"{node} is a learner of this cluster already", f"fencepost member promote {node}")
         if node in configuration.members:
@@ -76,7 +76,7 @@ class MemberCalls:
         if node in configuration.voters:
             raise _refused(f"{node} is a voter already")
         if node not in configuration.learners:
-            raise _refused(f"{node} is no learner of this cluster", f"fencepost member add {node} HOST:PORT")
+            raise _refused(f"{node} is not a learner of this cluster", f"fencepost member add {node} HOST:PORT")
         self._begin(parameters, reply, [Change(ChangeKind.ADD_VOTER, node)])
 
     def remove(self, parameters: dict[str, Any], reply: Reply) -> None:
@@ -86,7 +86,7 @@ class MemberCalls:
         if node in configuration.retired:
             raise _refused(f"{node} was removed already")
         if node not in configuration.members:
-            raise _refused(f"{node} is no member of this cluster")
+            raise _refused(f"{node} is not a member of this cluster")
         self._begin(parameters, reply, [Change(ChangeKind.REMOVE, node)])
 
     def _begin(self, parameters: dict[str, Any], reply: Reply, steps: list[Change]) -> None:
@@ -108,7 +108,7 @@ class MemberCalls:
 def _node_id(parameters: dict[str, Any]) -> str:
     node = str(parameters.get("node") or "")
     if _NODE_ID.fullmatch(node) is None:
-        raise CommandInvalid(f"{node!r} is no id of a node: letters, digits, '_', '.', '-', at most 64 of them")
+        raise CommandInvalid(f"{node!r} is not a valid node id: use up to 64 letters, digits, '_', '.' or '-'")
     return node
 
 
@@ -184,6 +184,6 @@ class _MembershipChange:
     def _half_done(self, why: str) -> FencepostError:
         """Added but not promoted. Clients must not retry the addition."""
         return NotCaughtUp(
-            f"{self._node} was added as a learner and is no voter yet: {why}",
+            f"{self._node} was added as a learner and is not a voter yet: {why}",
             next_step=f"fencepost member promote {self._node}",
         )

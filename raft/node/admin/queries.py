@@ -185,7 +185,7 @@ class NodeQueries:
             # an isolated leader or one that has not caught up cannot be.
             raise NotLeader(
                 f"no command {operation_id!r} is applied on node {self.identity['node_id']}, "
-                "which is not the leader or does not know yet what others have committed",
+                "which is not the leader or is still catching up",
                 next_step="ask again, or another node",
             )
         if operation is None:

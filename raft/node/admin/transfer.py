@@ -110,7 +110,7 @@ class _TransferSink:
         if self.may_be_reelected:
             self.done(self.calls.loop.raft.leader, self.calls.loop.raft.current_term)
         else:
-            self.call.fail(TransferRefused(f"{reason}; this node leads on", next_step="fencepost status"))
+            self.call.fail(TransferRefused(f"{reason}; this node is still the leader", next_step="fencepost status"))
 
     def unknown(self) -> None:
         self.call.fail(_no_leader_seen())
