@@ -212,7 +212,8 @@ def test_nodes_that_want_to_remember_for_different_times_are_a_warning() -> None
     assert summarise(alike)["warnings"] == []
     body = summarise({**alike, "n3:1": wants("n3", 0, 0)})
     assert body["warnings"] == [
-        "the nodes' [outbox] retention differs, and the leader's applies: n1, n2 1m or 5 finished commands; n3 unlimited"
+        "the nodes' [outbox] retention differs, and the leader's applies: "
+        "n1, n2 1m or 5 finished commands; n3 unlimited"
     ]
 
 

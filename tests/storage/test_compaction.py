@@ -282,7 +282,9 @@ def test_s10_a_header_that_tells_of_another_log_than_the_one_before_it_is_refuse
         header.state._replace(commit_index=0),
     ):
         disk.poke(path, segments.encode_segment_header(header._replace(state=state)) + data[HEADER_BYTES:])
-        with pytest.raises(StorageCorrupt, match=r"0000000000000002\.log is damaged at offset 0, .*it was begun when"):
+        with pytest.raises(
+            StorageCorrupt, match=r"0000000000000002\.log is damaged at offset 0, .*it starts at log state"
+        ):
             read_log(ROOT, disk)
 
 

@@ -183,7 +183,7 @@ def test_s21_a_peer_with_another_instance_is_refused() -> None:
     disk = used_directory()
     directory = open_directory(disk)
     directory.remember_instance("n2", "aa")
-    with pytest.raises(DirectoryMismatch, match="node n2 has been known as instance aa and now comes as bb"):
+    with pytest.raises(DirectoryMismatch, match="node n2 was instance aa and is now bb"):
         directory.remember_instance("n2", "bb")
     assert directory.known_instances() == {"n2": "aa"}
     directory.known_instances()["n2"] = "cc"
@@ -250,7 +250,7 @@ def test_a_file_in_the_place_of_the_directory_is_a_clear_error(tmp_path: Path) -
 
 
 def test_reading_a_folder_that_is_none_of_ours(tmp_path: Path) -> None:
-    with pytest.raises(DirectoryMismatch, match="no data directory"):
+    with pytest.raises(DirectoryMismatch, match="not a fencepost data directory"):
         read_log(tmp_path)
 
 

@@ -62,8 +62,8 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
 @pytest.mark.parametrize(
     ("writes", "complaint"),
     [
-        ([write(entries(2, 2))], "entry 2 stands where 1 belongs"),
-        ([write(entries(1, 3)), write(entries(3, 4))], "entry 3 stands where 4 belongs"),
+        ([write(entries(2, 2))], "found entry 2, expected 1"),
+        ([write(entries(1, 3)), write(entries(3, 4))], "found entry 3, expected 4"),
         ([write(entries(1, 1, term=2)), write(entries(2, 2, term=1))], "the term of entry 2 is 1, below 2"),
         ([write(entries(1, 3), commit_index=4)], "index 4 was known to be committed and the log ends at 3"),
         ([write(entries(1, 3), commit_index=2), write(truncate_from=2)], r"deletes from index 2, which is committed"),
@@ -71,27 +71,27 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
         ([write(hard_state=(2, "")), write(hard_state=(1, ""))], "the term goes back from 2 to 1"),
         ([write(hard_state=(2, "n1")), write(hard_state=(2, "n2"))], "the vote of term 2 changes from 'n1' to 'n2'"),
         ([write(hard_state=(2, "n1")), write(hard_state=(2, ""))], "the vote of term 2 changes from 'n1' to ''"),
-        ([write(hard_state=(-1, ""))], "unknown shape"),
+        ([write(hard_state=(-1, ""))], "a malformed"),
         ([write(hard_state=(1, b"n1"))], "a vote that is not a string"),  # type: ignore[arg-type]
         ([write([Entry(1, 1, 2, 3, "text")])], "a malformed entry"),  # type: ignore[arg-type]
         ([write([Entry(1, 1.0, 2, 3, b"")])], "a malformed entry"),  # type: ignore[arg-type]
-        ([write([(1, 1)])], "unknown shape"),  # type: ignore[list-item]
-        ([write([7])], "unknown shape"),  # type: ignore[list-item]
-        ([(1, 2)], "unknown shape"),
-        ([(1, None, 0, [], 0, None)], "unknown shape"),
-        ([(1, None, 0, [], 0, None, 0, 0)], "unknown shape"),
-        ([write(entries(1, 3), commit_index=2), write(reset=(1, 1))], "goes on behind index 1, and committed up to 2"),
+        ([write([(1, 1)])], "a malformed"),  # type: ignore[list-item]
+        ([write([7])], "a malformed"),  # type: ignore[list-item]
+        ([(1, 2)], "a malformed"),
+        ([(1, None, 0, [], 0, None)], "a malformed"),
+        ([(1, None, 0, [], 0, None, 0, 0)], "a malformed"),
+        ([write(entries(1, 3), commit_index=2), write(reset=(1, 1))], "resets to index 1, but the commit index is 2"),
         ([write(reset=(5, 1)), write(truncate_from=5)], "deletes from index 5, which is committed"),
-        ([write(reset=(5, 1)), write(entries(5, 5))], "entry 5 stands where 6 belongs"),
+        ([write(reset=(5, 1)), write(entries(5, 5))], "found entry 5, expected 6"),
         ([write(reset=(5, 2)), write(entries(6, 6))], "the term of entry 6 is 1, below 2"),
-        ([write(reset=(5, -1))], "unknown shape"),
-        ([write(reset=(5,))], "unknown shape"),
-        ([write(reset=())], "unknown shape"),
+        ([write(reset=(5, -1))], "a malformed"),
+        ([write(reset=(5,))], "a malformed"),
+        ([write(reset=())], "a malformed"),
         ([write(entries(1, 3), commit_index=2, compact_to=3)], "up to 3 were compacted, but the commit index is 2"),
-        ([write(compact_to=-1)], "unknown shape"),
-        ([write(commit_index=True)], "unknown shape"),
-        ([{"a": 1}], "unknown shape"),
-        ([None], "unknown shape"),
+        ([write(compact_to=-1)], "a malformed"),
+        ([write(commit_index=True)], "a malformed"),
+        ([{"a": 1}], "a malformed"),
+        ([None], "a malformed"),
     ],
 )
 def test_what_does_not_fit_is_refused_naming_the_place(writes: list[object], complaint: str) -> None:
@@ -126,7 +126,7 @@ def test_a_replay_that_begins_behind_other_entries_counts_from_there() -> None:
 )
 def test_a_body_that_is_no_list_of_writes_is_refused(body: bytes) -> None:
     """Including lengths that claim more than there is."""
-    with pytest.raises(StorageCorrupt, match="unknown shape"):
+    with pytest.raises(StorageCorrupt, match="a malformed"):
         Replay().apply(PATH, Record(0, RecordType.WRITES, body, 1))
 
 

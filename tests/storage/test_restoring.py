@@ -185,7 +185,7 @@ def test_which_members_a_restored_cluster_has() -> None:
     assert restored_configuration(VOTERS, None) == VOTERS
     with pytest.raises(ConfigurationError, match="n0 was removed from the cluster permanently"):
         restored_configuration(joint, {"n0": "h:1"})
-    with pytest.raises(ConfigurationError, match="n9 is none of the nodes"):
+    with pytest.raises(ConfigurationError, match="n9 is not a member"):
         restore(saved(), node_id="n9")
 
 

@@ -1,0 +1,54 @@
+"""Commands whose answers depend on real node processes."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+
+from fencepost import Command
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.raft.core.errors import Busy
+from fencepost.raft.ports import Wait
+
+from ..cluster.support import FAST, LEDGER, credit, fencepost
+from ..cluster.test_operating import HANDLER, shell
+
+pytestmark = [pytest.mark.servers, pytest.mark.endure]
+
+
+async def test_a_real_leader_without_descriptors_is_reported_as_busy(tmp_path):
+    command = node_command("import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))")
+    async with LocalCluster(tmp_path, definitions=LEDGER, command=command) as cluster, AsyncExitStack() as held:
+        cluster.start()
+        await cluster.ready()
+
+        async def fill():
+            for number in range(128):
+                client = await held.enter_async_context(cluster.client(timeout_s=4))
+                await client.submit(credit(f"op-{number}"))
+
+        with pytest.raises(Busy, match="limit of 128 open files"):
+            await fill()
+        ran = await fencepost("status", cwd=tmp_path)
+        assert (ran.code, ran.stdout.count(" follower ")) == (4, 2)
+        assert "fencepost explain BUSY" in ran.stderr
+
+
+async def test_resolve_selects_commands_that_wait_for_a_retry(tmp_path):
+    (tmp_path / "mailer.py").write_text(HANDLER)  # It raises, so the outcome is unknown.
+    mail = '[resources.mail]\nkind = "python"\nhandler = "mailer:send"\nguarantee = "keyed"\n'
+    async with (
+        LocalCluster(tmp_path, nodes=["n1"], definitions=FAST + mail + "backoff = "24h"\nbackoff_max = "24h"\n") as cluster,
+        cluster.client() as client,
+    ):
+        cluster.environment["PYTHONPATH"] += f":{tmp_path}"
+        cluster.start()
+        run = shell(tmp_path)
+        for name in ("first", "second"):
+            await client.submit(Command(name, "mail", "send", "lane", b"{}"), wait=Wait.COMMITTED)
+        await run("wait --for command=first:retry-wait")
+        (tmp_path / "up").mkdir()
+        ran = await run("command resolve --state retry-wait --as done --note seen --yes")
+        assert "1 matched: 1 resolved" in ran.stdout
+        for name in ("first", "second"):
+            assert (await client.submit(Command(name, "mail", "send", "lane", b"{}"))).state == "succeeded"
+    assert (tmp_path / "up" / "sent").read_text() == "second\n"
