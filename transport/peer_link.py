@@ -14,9 +14,10 @@ from ..raft.logs import get_logger
 from ..raft.ports import PeerHandler, Randomness
 from .address import Resolver, describe_failure
 from .backoff import Backoff
-from .codec import MESSAGE_TYPES, FrameType, Hello, Welcome, error_of
+from .codec import MESSAGE_TYPES, FrameType, Welcome, error_of
 from .connection import FramedConnection
 from .dialling import OutgoingConnection, dial
+from .handshake import LocalNode, hello_to_peer
 from .outgoing import OutgoingLanes, Wire
 
 _log = get_logger("fencepost.transport")
@@ -61,9 +62,8 @@ class LinkStatus(NamedTuple):
 
 
 class LinkOwner(Protocol):
+    node: LocalNode
     handler: PeerHandler
-
-    def hello_to(self, peer: str) -> Hello: ...
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         """Check the peer. Raises :class:`HandshakeRefused`."""
@@ -80,7 +80,7 @@ class DialledConnection(OutgoingConnection):
     peer's where that has no link of its own."""
 
     def __init__(self, link: PeerLink) -> None:
-        super().__init__(link.owner.hello_to(link.peer), link.limits.write_buffer_bytes)
+        super().__init__(hello_to_peer(link.owner.node, link.peer), link.limits.write_buffer_bytes)
         self._link = link
         self.lanes = link.limits.lanes(self)
 

@@ -23,7 +23,7 @@ from .address import Resolver, ThreadResolver, dialable, parse_address
 from .backoff import SystemRandomness
 from .codec import Hello, Welcome, encode_message
 from .connection import FramedConnection
-from .handshake import AlreadyRunning, LocalNode, hello_to_peer
+from .handshake import AlreadyRunning, LocalNode
 from .peer_link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .peer_port import PeerConnection
 from .server import Port
@@ -268,9 +268,6 @@ class PeerTransport:
         self._acquaintances.peers = self._addresses.keys()
 
     # -- what links and connections ask -------------------------------------------------------------
-
-    def hello_to(self, peer: str) -> Hello:
-        return hello_to_peer(self.node, peer)
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         self._acquaintances.welcomed(peer, welcome)

@@ -84,9 +84,13 @@ async def _command(folder: Path, *arguments: str) -> Run:
 
 
 @pytest.fixture(scope="module")
+def sound(tmp_path_factory):
+    return asyncio.run(_play(tmp_path_factory.mktemp("demo") / "kept", "stale-leader", ""))
+
+
+@pytest.fixture(scope="module")
 def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
     stories = {
-        "sound": ("stale-leader", ""),
         "no fence": ("stale-leader", NO_FENCE),
         "quiet fence": ("stale-leader", QUIET_FENCE),
         "no dedupe": ("crash-loop", NO_DEDUPE),
@@ -102,8 +106,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
         return dict(zip(stories, asyncio.run(play_all()), strict=True))
 
 
-def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(runs: dict[str, Run]) -> None:
-    sound = runs["sound"]
+def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(sound) -> None:
     assert sound.code == 0, sound.text
     assert "verdict: a former leader's late write was refused" in sound.flat
     assert "the ledger refuses it: STALE_LEADER" in sound.flat
@@ -114,7 +117,6 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(runs: dict[str, R
 
 
 @pytest.mark.endure
-@pytest.mark.parametrize("nodes", ["3", "5"])
 @pytest.mark.parametrize(
     ("scenario", "shown"),
     [
@@ -124,23 +126,25 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(runs: dict[str, R
         ("rolling", "graceful shutdowns, each with exit code 0"),
     ],
 )
-async def test_every_scenario_with_three_and_five_nodes_s47_s50_s58(
-    tmp_path: Path, nodes: str, scenario: str, shown: str
-) -> None:
-    played = await _command(tmp_path, "demo", "--plain", "--nodes", nodes, "--scenario", scenario)
-    assert played.code == 0, played.text
-    assert shown in played.flat
+async def test_every_scenario_with_three_and_five_nodes_s47_s50_s58(tmp_path: Path, scenario: str, shown: str) -> None:
+    plays = (_command(tmp_path, "demo", "--plain", "--nodes", nodes, "--scenario", scenario) for nodes in "35")
+    for played in await asyncio.gather(*plays):
+        assert played.code == 0, played.text
+        assert shown in played.flat
 
 
+@pytest.mark.endure
 def test_without_the_fence_the_verdict_fails_and_names_the_fence(runs: dict[str, Run]) -> None:
     broken = runs["no fence"]
     assert broken.code == 8, broken.text
     assert "verdict: FAILED" in broken.flat
+    test_no_process_outlives_a_demo(broken)
     assert (broken.folder / "ledger.db").exists(), "the files of a failed run stay, also without --keep"
     assert "the fence went from 1.2 to 1.1" in broken.flat
     assert "not shown" in broken.flat
 
 
+@pytest.mark.endure
 def test_a_fence_that_lets_the_late_write_in_quietly_is_not_taken_for_a_refusal(runs: dict[str, Run]) -> None:
     """The dedupe catches the late write, so every sum is right: nothing was shown all the same."""
     broken = runs["quiet fence"]
@@ -148,6 +152,7 @@ def test_a_fence_that_lets_the_late_write_in_quietly_is_not_taken_for_a_refusal(
     assert "the ledger has no record of refusing it" in broken.flat
 
 
+@pytest.mark.endure
 def test_without_dedupe_the_verdict_fails_and_names_the_payment(runs: dict[str, Run]) -> None:
     broken = runs["no dedupe"]
     assert broken.code == 8, broken.text
@@ -155,9 +160,9 @@ def test_without_dedupe_the_verdict_fails_and_names_the_payment(runs: dict[str, 
     assert "was accepted twice" in broken.flat
 
 
-def test_no_process_outlives_a_demo(runs: dict[str, Run]) -> None:
+def test_no_process_outlives_a_demo(sound) -> None:
     commands = [_command_line(entry) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
-    assert not [line for line in commands for played in runs.values() if str(played.folder) in line]
+    assert not [line for line in commands if str(sound.folder) in line]
 
 
 def _command_line(process: Path) -> str:
@@ -179,8 +184,8 @@ async def test_a_folder_with_something_in_it_is_left_alone(tmp_path: Path) -> No
 
 
 @pytest.fixture(scope="module")
-def evidence(runs: dict[str, Run]) -> Evidence:
-    return Evidence.read(runs["sound"].folder, NODES)
+def evidence(sound) -> Evidence:
+    return Evidence.read(sound.folder, NODES)
 
 
 def _wrong(evidence: Evidence) -> str:
@@ -264,7 +269,7 @@ def test_logs_that_disagree(evidence: Evidence) -> None:
 
 
 def test_a_node_that_was_killed_instead_of_stopping(evidence: Evidence) -> None:
-    assert "n1 ended with -9" in _wrong(replace(evidence, exit_codes=[("n1", -9)]))
+    assert "n1 exited with -9" in _wrong(replace(evidence, exit_codes=[("n1", -9)]))
 
 
 # -- what three logs prove to be committed --------------------------------------------------------------

@@ -108,6 +108,7 @@ def test_a_workload_begins_in_an_empty_place(life: tuple[Path, Path]) -> None:
     assert "not an empty directory" in result.stderr
 
 
+@pytest.mark.endure
 def test_s13_a_workload_that_is_killed_behind_any_line_is_recovered(tmp_path: Path) -> None:
     """The line is heard, so the thing is durable: for a kill that is little, for what it has begun behind it more."""
     for count in (1, 4, 9):

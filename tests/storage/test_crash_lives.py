@@ -75,7 +75,7 @@ SEEDS = (1, 2, 3)
 WRITES = 100
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[1:])])
 def test_s14_a_life_with_compactions_and_resets_may_be_cut_anywhere(seed: int) -> None:
     aftermaths, told = aftermaths_of_a_life(seed, WRITES)
     assert len(aftermaths) > 500
@@ -200,6 +200,7 @@ FAULTS = (
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
+@pytest.mark.endure
 def test_the_lives_catch(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     fault(monkeypatch)
     with pytest.raises((AssertionError, StorageCorrupt)):

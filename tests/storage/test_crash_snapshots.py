@@ -185,7 +185,7 @@ def cut(seed: int, acts: int) -> int:
     return len(aftermaths)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[1:])])
 def test_s14_a_life_with_snapshots_may_be_cut_anywhere(seed: int) -> None:
     assert cut(seed, ACTS) > 500
 
@@ -293,6 +293,7 @@ FAULTS = (
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
+@pytest.mark.endure
 def test_the_lives_catch(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     fault(monkeypatch)
     with pytest.raises((AssertionError, StorageCorrupt)):

@@ -38,7 +38,7 @@ REFUSALS: list[tuple[dict[str, Any], str]] = [
     ({"incarnation": 2}, "incarnation 2"),
     ({"node_id": "n1"}, "calls itself n1 too|n1 answers"),
     ({"instance_id": "other"}, "disk was wiped or replaced"),
-    ({"instance_id": ""}, "names no instance"),
+    ({"instance_id": ""}, "sent no instance"),
 ]
 
 
@@ -61,12 +61,12 @@ def test_a_peer_that_was_never_met_is_let_in() -> None:
     [
         *REFUSALS,
         ({"role": "client"}, "peer port"),
-        ({"to_node_id": "n3"}, "means to reach n3, but this is n1"),
-        ({"to_node_id": ""}, "means to reach nobody"),
-        ({"node_id": ""}, "no node id"),
-        ({"node_id": "n 2"}, "no node id"),
-        ({"node_id": "n2\n"}, "no node id"),
-        ({"node_id": "ä" * (NODE_ID_BYTES_MAX // 2 + 1)}, "no node id"),
+        ({"to_node_id": "n3"}, "wants to reach n3, but this is n1"),
+        ({"to_node_id": ""}, "wants to reach nobody"),
+        ({"node_id": ""}, "not a node id"),
+        ({"node_id": "n 2"}, "not a node id"),
+        ({"node_id": "n2\n"}, "not a node id"),
+        ({"node_id": "ä" * (NODE_ID_BYTES_MAX // 2 + 1)}, "not a node id"),
     ],
 )
 def test_refusals_of_a_peer_that_dials(changes: dict[str, Any], says: str) -> None:
@@ -172,9 +172,9 @@ def test_a_client_is_told_nothing_of_voters() -> None:
 def test_the_wrong_port_is_named_before_the_version() -> None:
     """Peers and clients count their versions apart: one compared with the other would say nothing."""
     assert PEER_VERSION != CLIENT_VERSION
-    with pytest.raises(HandshakeRefused, match="peer port of node n1, and a client came"):
+    with pytest.raises(HandshakeRefused, match="peer port of node n1, but a client connected"):
         check_hello(hello_of_client())
-    with pytest.raises(HandshakeRefused, match="client port of node n1, and a peer came"):
+    with pytest.raises(HandshakeRefused, match="client port of node n1, but a peer connected"):
         check_client_hello(N1, hello_to_peer(N2, "n1"))
 
 
@@ -189,7 +189,7 @@ def test_a_client_is_let_in_with_and_without_a_cluster() -> None:
     ("changes", "says"),
     [
         ({"version": 7}, "protocol version 7"),
-        ({"role": "peer", "node_id": "n2"}, r"client port of node n1, and a peer came \(n2\)"),
+        ({"role": "peer", "node_id": "n2"}, r"client port of node n1, but a peer connected \(n2\)"),
         ({"cluster_id": "cluster-b"}, "asks for cluster 'cluster-b'"),
         ({"to_node_id": "n2"}, "asks for node n2"),
     ],

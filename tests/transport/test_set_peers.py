@@ -125,7 +125,7 @@ async def test_what_is_no_address_is_a_peer_that_is_down(nodes: Nodes) -> None:
     one, _ = await nodes.pair()
     one.set_peers({"n2": nodes.addresses["n2"], "n3": "nowhere", "n4": "a:b:c"})
     await until(lambda: all(one.links()[peer].last_error for peer in ("n3", "n4")), "said of both")
-    assert "no address" in one.links()["n3"].last_error
+    assert "not an address" in one.links()["n3"].last_error
     assert "ambiguous" in one.links()["n4"].last_error
     assert is_up(one, "n2")
     three = await nodes.start("n3", "n1")

@@ -8,7 +8,7 @@ import pytest
 from msgspec import structs
 
 from fencepost.raft.core.messages import StateDigest, TimeoutNow
-from fencepost.transport import handshake, peer_port, peers
+from fencepost.transport import handshake, peer_link, peer_port
 from fencepost.transport.peers import PeerTransport
 
 from ..core.planting import planted
@@ -26,7 +26,7 @@ def earlier(monkeypatch: pytest.MonkeyPatch) -> None:
     def said(body: Any, node_id: str) -> Any:
         return structs.replace(body, state_digests=False) if node_id == "n2" else body
 
-    monkeypatch.setattr(peers, "hello_to_peer", lambda local, to: said(hello(local, to), local.node_id))
+    monkeypatch.setattr(peer_link, "hello_to_peer", lambda local, to: said(hello(local, to), local.node_id))
     monkeypatch.setattr(peer_port, "welcome_to_peer", lambda local: said(welcome(local), local.node_id))
 
 

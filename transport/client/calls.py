@@ -20,18 +20,13 @@ class _NotReached(Exception):
     """The endpoint has no link and none could be made: the call was certainly not sent."""
 
 
-def _check_open(engine: Engine) -> None:
-    if engine.closed:
-        raise closed_error()
-
-
 async def _link_of(engine: Engine, endpoint: Endpoint) -> ClientLink:
-    _check_open(engine)
-    if endpoint.link is None:
+    if endpoint.link is None and not engine.closed:
         # Other callers share the attempt, so waiting must not cancel it.
         await asyncio.wait({engine.search.connect(endpoint)})
+    if engine.closed:
+        raise closed_error()
     if endpoint.link is None:
-        _check_open(engine)
         raise endpoint.refusal or _NotReached
     return endpoint.link
 

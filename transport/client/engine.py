@@ -192,9 +192,6 @@ class Engine:
         else:
             self._waiting.append(request)
 
-    def link_drained(self, link: ClientLink) -> None:
-        self.may_send()
-
     # -- answers ------------------------------------------------------------------------------------
 
     def answered(self, link: ClientLink, answers: list[Answer]) -> None:

@@ -51,7 +51,8 @@ class LinkOwner(Protocol):
 
     def link_lost(self, link: ClientLink) -> None: ...
 
-    def link_drained(self, link: ClientLink) -> None: ...
+    def may_send(self) -> None:
+        """A link or the leader has changed: try to send what is waiting."""
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
         """Check the node that was reached. Raises :class:`HandshakeRefused`."""
@@ -125,7 +126,7 @@ class ClientLink(OutgoingConnection):
             os.dup2(idle.fileno(), self._transport.get_extra_info("socket").fileno(), inheritable=False)
 
     def drained(self) -> None:
-        self._owner.link_drained(self)
+        self._owner.may_send()
 
     def ended(self) -> None:
         super().ended()

@@ -17,10 +17,10 @@ from ...raft.core.errors import (
     Outcome,
     OutcomeUnknown,
     TransportError,
-    all_errors,
 )
 from ...raft.ports import Answer
 from ...raft.values import suggested
+from ..codec import ErrorBody, error_of
 from .endpoints import Endpoints
 from .link import ClientLink
 
@@ -88,10 +88,7 @@ def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError
     message = answer.detail or answer.code
     tried = [f"{address}  refused it: {message}"]
     next_step = suggested("command show", request.operation_id) if answer.code == "OPERATION_ID_REUSED" else ""
-    kind = all_errors().get(answer.code)
-    if kind is None:
-        return FencepostError(f"{answer.code}: {message}", tried=tried, next_step=next_step, outcome=Outcome.REFUSED)
-    return kind(message, tried=tried, next_step=next_step, outcome=Outcome.REFUSED)
+    return error_of(ErrorBody(answer.code, message, Outcome.REFUSED, tried, next_step))
 
 
 def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:

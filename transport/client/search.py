@@ -46,9 +46,6 @@ class SearchOwner(LinkOwner, Protocol):
     def waiting(self) -> bool:
         """There is something to send."""
 
-    def may_send(self) -> None:
-        """An endpoint has come, gone or been found to lead: look again at what waits."""
-
     def leader_confirmed(self, link: ClientLink) -> None:
         """This node leads and hears a quorum: what is late elsewhere can be asked here."""
 

@@ -27,7 +27,7 @@ def _blocking(
 ) -> Callable[Concatenate[SyncClient, P], T]:
     @functools.wraps(method)
     def call(self: SyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        future = self._start(method(self._client, *args, **kwargs))
+        future = self._worker().submit(method(self._client, *args, **kwargs))
         try:
             return future.result()
         finally:
@@ -107,7 +107,7 @@ class SyncClient:
 
         try:
             for command in commands:
-                future = self._start(self._client.submit(command, wait=wait, timeout_s=timeout_s))
+                future = self._worker().submit(self._client.submit(command, wait=wait, timeout_s=timeout_s))
                 pending[future] = command
                 future.add_done_callback(ended.put)
                 yield from drain(max(window, 1) - 1)
@@ -119,9 +119,6 @@ class SyncClient:
         finally:
             for future in pending:
                 future.cancel()
-
-    def _start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        return self._worker().submit(work)
 
     def _worker(self) -> _Worker:
         pid = os.getpid()
