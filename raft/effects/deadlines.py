@@ -12,7 +12,7 @@ from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
 from ..outbox.machine import OutboxMachine
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.operation import AT_REST, Operation, OperationState
 from .context import NodeLoop
 from .proposing import propose
 
@@ -96,7 +96,7 @@ class Deadlines:
         by_resource: dict[str, list[int]] = {}
         for index, operation in list(self._overdue.items()):
             # A redriven one has no deadline any more.
-            if operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT or not operation.deadline_ns:
+            if operation.state in AT_REST or not operation.deadline_ns:
                 del self._overdue[index]
             elif operation.state in _FREE:
                 by_resource.setdefault(operation.resource, []).append(index)

@@ -45,7 +45,7 @@ class GuardedRuntime:
 async def carry(
     work: Callable[[], Coroutine[Any, Any, Any]], done: Completion, node_loop: asyncio.AbstractEventLoop
 ) -> None:
-    """Do ``work`` on this loop, which is another than the node's, and tell that one how it ended."""
+    """Run ``work`` on the current loop, and call ``done`` on the node's."""
     result: Any = None
     error: BaseException | None = None
     try:

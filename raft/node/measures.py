@@ -9,11 +9,9 @@ from ..core.events import Role, RoleChange, TransferBegun
 from ..measures import LEADERSHIP_BOUNDS_S, Seconds
 from ..outbox.codec import INTERVENTIONS
 from ..outbox.machine import SubmitResult
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.operation import AT_REST, Operation, OperationState
 from .loop import RaftLoop
 from .observers import LoopObserver
-
-_ENDS = TERMINAL | {OperationState.IN_DOUBT}
 
 
 class NodeMeasures(LoopObserver):
@@ -85,7 +83,7 @@ class NodeMeasures(LoopObserver):
         for operation in operations:
             state = operation.state
             # A later entry of the same batch may have moved it on; count it once, at that entry.
-            if state in _ENDS and operation.history[-1][0] == index:
+            if state in AT_REST and operation.history[-1][0] == index:
                 ended[state] = ended.get(state, 0) + 1
 
     def transfer_begun(self, transfer: TransferBegun) -> None:

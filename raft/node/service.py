@@ -13,7 +13,7 @@ from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired
 from ..core.events import Role, RoleChange
 from ..outbox.codec import PAYLOAD_BYTES_MAX, decode_submission, digest
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import AdminCall, Query, request_failure
 from .admin.router import CallRouter
@@ -150,14 +150,14 @@ class ClientService(LoopObserver):
         for result in results:
             if type(result) is list:
                 for operation in result:
-                    if operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT:
+                    if operation.state in AT_REST:
                         self._operation_ended(operation)
 
     def restored(self, snapshot: Snapshot) -> None:
         """Commands may have finished within the snapshot, so check all that are awaited."""
         for index in list(self._done_waiters):
             operation = self._machine.by_index.get(index)
-            if operation is not None and (operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT):
+            if operation is not None and operation.state in AT_REST:
                 self._operation_ended(operation)
 
     def before_turn_ends(self, now: int) -> None:
@@ -239,11 +239,7 @@ class ClientService(LoopObserver):
         if reused:
             status = int(AnswerStatus.REFUSED)
             detail = f"operation id {operation.operation_id!r} belongs to another command, at index {operation.index}"
-            self.queue(
-                connection,
-                Answer(request_id, status, operation.index, operation.term, False, operation.state.value, b"",
-                       "OPERATION_ID_REUSED", detail),
-            )  # fmt: skip
+            self.queue(connection, _error_answer(request_id, operation, False, status, "OPERATION_ID_REUSED", detail))
         elif wait == Wait.DONE and operation.state is OperationState.IN_DOUBT:
             self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
         elif wait == Wait.DONE and operation.state not in TERMINAL and self._loop.raft.role is not Role.LEADER:
@@ -288,18 +284,14 @@ def _doubt(operation: Operation) -> str:
     return f"and in doubt: {operation.error or 'its leader was lost during the attempt'}"
 
 
+def _error_answer(request_id: int, operation: Operation, replayed: bool, status: int, code: str, detail: str) -> Answer:
+    index, term, state = operation.index, operation.term, operation.state.value
+    return Answer(request_id, int(status), index, term, replayed, state, b"", code, detail)
+
+
 def _unknown_answer(request_id: int, operation: Operation, replayed: bool, why: str) -> Answer:
-    return Answer(
-        request_id,
-        int(AnswerStatus.UNKNOWN),
-        operation.index,
-        operation.term,
-        replayed,
-        operation.state.value,
-        b"",
-        "OUTCOME_UNKNOWN",
-        f"committed at index {operation.index}, {why}",
-    )
+    detail = f"committed at index {operation.index}, {why}"
+    return _error_answer(request_id, operation, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
 
 
 def _done_answer(request_id: int, operation: Operation, replayed: bool) -> Answer:

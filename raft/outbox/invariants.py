@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sized
 from itertools import pairwise
+from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
 from ..core.token import FencingToken
@@ -22,6 +23,7 @@ class OperationView(NamedTuple):
     """One operation at one applied index: a copy that no longer changes."""
 
     identity: tuple[str, str, str, str, bytes, bytes, int, int, int]
+    history: tuple[HistoryRow, ...]
     state: OperationState
     attempt: int
     failures: int
@@ -30,7 +32,6 @@ class OperationView(NamedTuple):
     result: bytes
     error: str
     finished_ns: int
-    history: tuple[HistoryRow, ...]
     place: int = 0
 
 
@@ -60,30 +61,14 @@ def view(state: OutboxState) -> View:
     )
 
 
+_identity = attrgetter(
+    "operation_id", "resource", "effect", "lane", "payload", "digest", "index", "term", "submitted_ns"
+)
+_progress = attrgetter(*OperationView._fields[2:])
+
+
 def _view(operation: Operation) -> OperationView:
-    return OperationView(
-        (
-            operation.operation_id,
-            operation.resource,
-            operation.effect,
-            operation.lane,
-            operation.payload,
-            operation.digest,
-            operation.index,
-            operation.term,
-            operation.submitted_ns,
-        ),
-        operation.state,
-        operation.attempt,
-        operation.failures,
-        operation.lost,
-        operation.token,
-        operation.result,
-        operation.error,
-        operation.finished_ns,
-        tuple(operation.history),
-        operation.place,
-    )
+    return OperationView(_identity(operation), tuple(operation.history), *_progress(operation))
 
 
 def check(state: OutboxState) -> None:

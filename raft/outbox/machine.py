@@ -10,22 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from ..core.entry import Entry
-from . import lifecycle, operator_requests, retention
-from .codec import (
-    Activation,
-    Cancel,
-    Command,
-    Discard,
-    Dispatch,
-    Election,
-    Expiry,
-    Outcome,
-    Redrive,
-    Resolve,
-    Retention,
-    Tick,
-    decode,
-)
+from . import codec, lifecycle, operator_requests, retention
 from .lifecycle import Expired, SubmitResult
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
@@ -36,18 +21,18 @@ from .state_digest import (
 __all__ = ["Expired", "OutboxMachine", "SubmitResult"]
 
 _RULES: dict[type, Callable[[OutboxState, Entry, Any], Any]] = {
-    Command: lifecycle.apply_command,
-    Dispatch: lifecycle.apply_dispatch,
-    Outcome: lifecycle.apply_outcome,
-    Activation: lifecycle.apply_activation,
-    Election: lifecycle.apply_election,
-    Cancel: operator_requests.apply_cancel,
-    Redrive: operator_requests.apply_redrive,
-    Resolve: operator_requests.apply_resolve,
-    Discard: operator_requests.apply_discard,
-    Expiry: operator_requests.apply_expiry,
-    Tick: lambda state, entry, tick: None,  # Only advances cluster time.
-    Retention: retention.apply_retention,
+    codec.Command: lifecycle.apply_command,
+    codec.Dispatch: lifecycle.apply_dispatch,
+    codec.Outcome: lifecycle.apply_outcome,
+    codec.Activation: lifecycle.apply_activation,
+    codec.Election: lifecycle.apply_election,
+    codec.Cancel: operator_requests.apply_cancel,
+    codec.Redrive: operator_requests.apply_redrive,
+    codec.Resolve: operator_requests.apply_resolve,
+    codec.Discard: operator_requests.apply_discard,
+    codec.Expiry: operator_requests.apply_expiry,
+    codec.Tick: lambda state, entry, tick: None,  # Only advances cluster time.
+    codec.Retention: retention.apply_retention,
 }
 
 
@@ -64,7 +49,7 @@ class OutboxMachine(OutboxState):
         and Retention: None. All others: the operations that they changed. Raises :class:`UnknownEntry`,
         with the state untouched, for an entry of a later version.
         """
-        decoded = decode(entry.data)
+        decoded = codec.decode(entry.data)
         if entry.index <= self.last_applied:
             raise AssertionError(f"entry {entry.index} applied after {self.last_applied}")
         result = _RULES[type(decoded)](self, entry, decoded)

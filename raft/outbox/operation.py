@@ -23,7 +23,9 @@ class OperationState(StrEnum):
 
 
 TERMINAL = frozenset({OperationState.SUCCEEDED, OperationState.FAILED, OperationState.DEAD, OperationState.CANCELLED})
-"""Whoever waits for a command is told of its end."""
+
+AT_REST = TERMINAL | {OperationState.IN_DOUBT}
+"""No attempt is scheduled, so waiting clients are answered."""
 
 FINAL = TERMINAL - {OperationState.DEAD}
 """Ended for good: nothing leads out of these, and they may be forgotten."""

@@ -46,7 +46,7 @@ class OperationsById(MutableMapping[str, Operation]):
     def __iter__(self) -> Iterator[str]:
         """In log order, for which they are sorted: nothing that is called often does this."""
         items = [item for part in self._parts for item in part.items()]
-        items.sort(key=_index_of_item)
+        items.sort(key=lambda item: item[1].index)
         return iter([operation_id for operation_id, _ in items])
 
     def discard(self) -> None:
@@ -54,10 +54,6 @@ class OperationsById(MutableMapping[str, Operation]):
         for part in self._parts:
             while part:
                 part.popitem()
-
-
-def _index_of_item(item: tuple[str, Operation]) -> int:
-    return item[1].index
 
 
 class OperationsByIndex(MutableMapping[int, Operation]):

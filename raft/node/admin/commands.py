@@ -14,7 +14,7 @@ from ...core.errors import CommandInvalid, NotFound, NotLeader, OutcomeUnknown, 
 from ...core.token import FencingToken, token_json
 from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, check_note, encode
 from ...outbox.machine import OutboxMachine
-from ...outbox.operation import TERMINAL, Operation, OperationState
+from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ...outbox.transitions import Finding
 from ...ports import Answered, Found
 from ...values import suggested
@@ -69,7 +69,7 @@ class CommandCalls:
         if operation.state is OperationState.CANCELLED:
             reply(_body(operation, "cancelled"), None)
             return
-        if operation.state in TERMINAL or operation.state is OperationState.IN_DOUBT:
+        if operation.state in AT_REST:
             raise _wrong(operation, "it can no longer be cancelled")
         call = self._call(parameters, reply, operation, "cancelled")
         # From now on none of its effects begins before its dispatch is committed, which is after this in the log.
@@ -134,8 +134,7 @@ class CommandCalls:
             raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
         if operation.state is OperationState.DEAD and finding is not Finding.DONE:
             raise _wrong(operation, "it counts as not applied already")
-        active = operation.state not in TERMINAL and operation.state is not OperationState.IN_DOUBT
-        retried = active and operation.unsure and tenure.has(operation.resource)
+        retried = operation.state not in AT_REST and operation.unsure and tenure.has(operation.resource)
         if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
             raise _wrong(operation, "only a command in doubt or a dead letter can be resolved")
         call = self._call(parameters, reply, operation, "resolved")

@@ -100,7 +100,7 @@ class DigestLedger:
                 if digest is not None and digest[:1] == own[kind][:1]:
                     groups.setdefault(digest, []).append(node)
             found += self._differences(index, kind, groups, configuration)
-        agree = [node for node in others if _same(own, others[node])]
+        agree = [node for node in others if others[node] == own]
         if _is_majority(configuration, [*agree, self._node_id]):
             self.agreed_index = max(self.agreed_index, index)
         return found
@@ -121,10 +121,6 @@ class DigestLedger:
             standing = Standing.OUTVOTED if _is_majority(configuration, nodes) else Standing.DIFFERS
             found.append(Finding(standing, index, kind, own, digest, holders))
         return found
-
-
-def _same(one: Digests, other: Digests) -> bool:
-    return one.keys() == other.keys() and all(other[kind] == digest for kind, digest in one.items())
 
 
 def _is_majority(configuration: Configuration, nodes: Iterable[str]) -> bool:
