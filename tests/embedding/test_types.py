@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.house.tree import ROOT
 
 PROGRAM = ROOT / "tests" / "embedding" / "users_file.py"
@@ -45,6 +47,7 @@ def check(tmp_path: Path, *files: Path) -> str:
     return done.stdout + done.stderr
 
 
+@pytest.mark.endure
 def test_the_program_is_clean_and_each_mistake_in_it_is_found(tmp_path: Path) -> None:
     source = PROGRAM.read_text(encoding="utf-8")
     right = tmp_path / "right.py"
