@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from pathlib import Path
 
-from .runner import SEEDS_MIN, TRIALS, Prover, main_of
+from .runner import SEEDS_MIN, TRIALS, Prover
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -21,8 +22,10 @@ def _parser() -> argparse.ArgumentParser:
     soak.add_argument("--minutes", type=float, default=60.0, help="0: until it is interrupted")
     for action in (prove, soak):
         action.add_argument("--workers", type=int, default=2)
-        action.add_argument("--first", type=int, default=0, help="the first seed; by default 1, of a soak the time")
-        action.add_argument("--out", default="", help="where to write what was found, as JSON")
+        action.add_argument(
+            "--first", type=int, default=0, help="the first seed; default: 1, or the current time for a soak"
+        )
+        action.add_argument("--out", default="", help="the file for the JSON report")
     return parser
 
 
@@ -35,7 +38,9 @@ def main() -> int:
         if asked.action == "prove"
         else prover.soak(asked.minutes)
     )
-    return main_of(prover, proved, asked.out)
+    if asked.out:
+        prover.report.write(Path(asked.out))
+    return 0 if proved else 1
 
 
 if __name__ == "__main__":

@@ -17,10 +17,6 @@ from .life import Result
 from .mutants import MUTANTS, Trial
 from .tally import OBSERVED
 
-SPEED_3_MIN, SPEED_5_MIN = 1000.0, 400.0
-"""Virtual seconds in a second of the processor that simulates them, for three and for five nodes. What is wanted,
-and no part of the verdict: how fast it is says something about the machine, too."""
-
 
 @dataclass(slots=True)
 class Speed:
@@ -86,9 +82,9 @@ class Report:
         """Why this is no proof; empty if it is one."""
         lines = [f"seed {each['seed']} violated {each['about']}" for each in self.violations]
         if self.coverage.seeds < seeds_min:
-            lines.append(f"{self.coverage.seeds} seeds were run, {seeds_min} are wanted")
+            lines.append(f"{self.coverage.seeds} seeds were run, {seeds_min} are required")
         if self.virtual_hours < hours_min:
-            lines.append(f"{self.virtual_hours:.1f} hours were lived, {hours_min:g} are wanted")
+            lines.append(f"{self.virtual_hours:.1f} hours were simulated, {hours_min:g} are required")
         lines += self.coverage.missing((*KINDS, *OBSERVED), HARD_STATES)
         lines += [f"the mutant was not caught: {name}" for name in mutants if not self.caught(name)]
         return lines
@@ -129,19 +125,19 @@ class Report:
         """For people."""
         body = self.as_json()
         found = [
-            f"seeds           {body['seeds']:,}, {body['virtual_hours']:,} hours lived, {body['events']:,} events",
+            f"seeds           {body['seeds']:,}, {body['virtual_hours']:,} hours simulated, {body['events']:,} events",
             f"speed           {body['speed_3']:,.0f} times real time with 3 nodes, {body['speed_5']:,.0f} with 5",
-            f"histories       {body['histories']:,} of {body['operations']:,} operations, each judged",
+            f"histories       {body['histories']:,} of {body['operations']:,} operations, all checked",
             f"recovery        at most {body['slowest_recovery_s']} s after healing",
             f"zombies         in {body['zombie_share']:.0%} of the seeds, "
             f"members changed under a partition in {body['membership_partition_share']:.0%}",
             f"violations      {len(self.violations)}",
         ]
         found += _columns("faults", body["faults"])
-        found += _columns("beginnings", body["hard_states"])
+        found += _columns("starting states", body["hard_states"])
         if self.trials:
             caught = f"{body['mutants_caught']} of {body['mutants_total']} caught"
-            found.append(f"mutants         {caught}; seeds it took, the median:")
+            found.append(f"mutants         {caught}; median seeds needed:")
             found += [f"  {each['median_seeds']:>5g}  {each['area']}: {name}" for name, each in body["mutants"].items()]
         return found
 

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import gc
+import itertools
 import multiprocessing
 import signal
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import NamedTuple
 
 from .life import Result
 from .mutants import MUTANTS, Mutant, Trial
 from .mutants.mutant import Check
+from .mutants.rare import RARE
+from .plan import Plan
 from .replay import replay_command, run_plan, shrink
 from .report import Report
-from .schedule import SHORT, USUAL, Scale, plan_of
+from .schedule import NO_FOCUS, SHORT, USUAL, Scale, plan_of
+from .shrink import Failure
 
 SEEDS_MIN = 1000
 HOURS_PER_SEED = 0.1
@@ -37,39 +40,40 @@ class Task(NamedTuple):
     scale: Scale
     mutant: str = ""
     trial: int = 0
-    deadline: float = 0.0
-    """On the clock of the machine: a seed of a soak is not begun after it. 0: none."""
 
 
-class Done(NamedTuple):
-    task: Task
-    result: Result | None
-    """Of a seed; None if there was no time for it."""
-    trial: Trial | None
-
-
-def work(task: Task) -> Done:
-    """In a worker."""
-    if task.deadline and time.time() > task.deadline:
-        return Done(task, None, None)
-    if task.mutant:
-        return Done(task, None, hunt(task))
-    result, _ = run_plan(plan_of(task.seed, task.scale))
-    return Done(task, result, None)
+def work(task: Task) -> Result | Trial:
+    return hunt(task) if task.mutant else run_plan(plan_of(task.seed, task.scale))[0]
 
 
 def hunt(task: Task) -> Trial:
-    """Look for a mutant in one seed after the other."""
+    """Try seeds until one exposes the mutant. For a rare one, the first half of them are focused on it."""
     mutant = MUTANTS[task.mutant]
     if mutant.sees is not None:
         return Trial(task.mutant, task.trial, 1, _seen(mutant, mutant.sees))
-    for count in range(1, TRIAL_SEEDS_MAX + 1):
-        plan = plan_of(task.seed + count - 1, task.scale)
-        result, _ = run_plan(plan, mutant=task.mutant, events_max=MUTANT_EVENTS_MAX)
-        # A seed that fails without the mutant has not caught it.
-        if result.failure is not None and run_plan(plan, events_max=MUTANT_EVENTS_MAX)[0].failure is None:
-            return Trial(task.mutant, task.trial, count, result.failure.about)
+    focus = RARE.get(mutant.hides[1] if mutant.hides else mutant.name, NO_FOCUS)
+    for tried in range(TRIAL_SEEDS_MAX):
+        plan = plan_of(task.seed + tried, task.scale, focus=focus if tried < TRIAL_SEEDS_MAX // 2 else NO_FOCUS)
+        if about := _exposed(mutant, plan):
+            return Trial(task.mutant, task.trial, tried + 1, about)
     return Trial(task.mutant, task.trial, TRIAL_SEEDS_MAX, "")
+
+
+def _exposed(mutant: Mutant, plan: Plan) -> str:
+    """How the mutant changes the verdict on this plan; empty if it does not."""
+
+    def violated(planted: str = "") -> str:
+        failure = run_plan(plan, mutant=planted, events_max=MUTANT_EVENTS_MAX)[0].failure
+        return failure.about if failure else ""
+
+    if mutant.hides is None:
+        about = violated(mutant.name)
+        return about if about and not violated() else ""
+    name, hidden = mutant.hides
+    if violated(hidden) != name:
+        return ""
+    with mutant.plant():
+        return f"{name} does not see that {hidden}" if violated(hidden) != name else ""
 
 
 def _seen(mutant: Mutant, sees: Check) -> str:
@@ -87,20 +91,20 @@ def _seen(mutant: Mutant, sees: Check) -> str:
 
 
 @contextmanager
-def workers(count: int) -> Iterator[Callable[[Iterator[Task]], Iterator[Done]]]:
+def workers(count: int) -> Iterator[Callable[[Iterator[Task]], Iterator[Result | Trial]]]:
     """Processes that do tasks, and give them back as they are done. With 1, this process does them itself."""
     if count == 1:
         yield lambda tasks: map(work, tasks)
         return
     context = multiprocessing.get_context("spawn")
-    with context.Pool(count, initializer=_heed_nobody) as pool:
+    with context.Pool(count, initializer=_start_worker) as pool:
         yield lambda tasks: pool.imap_unordered(work, tasks)
         pool.terminate()
 
 
-def _heed_nobody() -> None:
-    """An interrupt from the keyboard reaches every process; the one that waits for all the others ends them."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+def _start_worker() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process; the parent ends the workers.
+    gc.freeze()  # The collection before each run need not scan the imported modules.
 
 
 class Prover:
@@ -130,7 +134,7 @@ class Prover:
         deadline = self._began + 60 * minutes if minutes else 0.0
         try:
             with workers(self._processes) as do:
-                for done in do(self._endless(deadline)):
+                for done in do(Task(seed, USUAL) for seed in itertools.count(self._first_seed)):
                     self._take(done)
                     if deadline and time.time() > deadline:
                         break
@@ -156,21 +160,15 @@ class Prover:
             if trial == 0 or mutant.sees is None:
                 yield Task(first_seed, SHORT, name, trial)
 
-    def _endless(self, deadline: float) -> Iterator[Task]:
-        seed = self._first_seed
-        while not deadline or time.time() < deadline:
-            yield Task(seed, USUAL, deadline=deadline)
-            seed += 1
-
     # -- what comes back ----------------------------------------------------------------------------
 
-    def _take(self, done: Done) -> None:
-        if done.trial is not None:
-            self.report.add_trial(done.trial)
-        if done.result is not None:
-            self.report.add(done.result)
-            if done.result.failure is not None:
-                self._violated(done.task, done.result)
+    def _take(self, done: Result | Trial) -> None:
+        if isinstance(done, Trial):
+            self.report.add_trial(done)
+        else:
+            self.report.add(done)
+            if done.failure is not None:
+                self._violated(done.seed, done.failure)
         if time.time() - self._told_at > 30:
             self._told_at = time.time()
             self._out(
@@ -178,19 +176,17 @@ class Prover:
                 f"{self.report.virtual_hours:.1f} hours, {sum(map(len, self.report.trials.values()))} hunts"
             )
 
-    def _violated(self, task: Task, result: Result) -> None:
+    def _violated(self, seed: int, failure: Failure) -> None:
         """Tell how to see it again; the first time also in the smallest form that can be found in a while."""
-        failure = result.failure
-        assert failure is not None
-        plan = plan_of(task.seed, task.scale)
+        plan = plan_of(seed)
         whole = replay_command(plan)
-        self._out(f"seed {task.seed} violated {failure.about}\n  {whole}")
+        self._out(f"seed {seed} violated {failure.about}\n  {whole}")
         small = ""
         if not self.report.violations:
             shrunk = shrink(plan, failure, tries_max=SHRINK_TRIES)
             small = replay_command(shrunk.plan)
             self._out(f"  {small}   (the same with {len(shrunk.plan.faults)} faults, found in {shrunk.tries} runs)")
-        self.report.violated(task.seed, failure.about, whole, small)
+        self.report.violated(seed, failure.about, whole, small)
 
     def _conclude(self, problems: list[str]) -> bool:
         for line in self.report.lines():
@@ -199,14 +195,3 @@ class Prover:
             self._out(f"NOT PROVED: {line}")
         self._out(f"{'proved' if not problems else 'not proved'} in {time.time() - self._began:.0f} s")
         return not problems
-
-    def write(self, path: str) -> None:
-        if path:
-            self.report.write(Path(path))
-
-
-def main_of(prover: Prover, proved: bool, out: str) -> int:
-    """Write what was found; the exit status."""
-    prover.write(out)
-    sys.stdout.flush()
-    return 0 if proved else 1

@@ -7,6 +7,7 @@ shown what it can do, because the next one has already come.
 from __future__ import annotations
 
 from random import Random
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from ...raft.core.options import MILLISECOND, SECOND
@@ -14,7 +15,7 @@ from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform
 from .hard_states import HARD_STATES
-from .plan import Fault, Plan
+from .plan import Fault, Parameters, Plan
 
 
 class Scale(NamedTuple):
@@ -28,6 +29,16 @@ class Scale(NamedTuple):
     """Between two faults, on average."""
 
 
+class Focus(NamedTuple):
+    """Fixes parts of a plan that the seed would otherwise choose."""
+
+    kinds: str = ""
+    """The kinds of fault, separated by spaces."""
+    settings: Parameters = MappingProxyType({})
+    hard_state: str = ""
+
+
+NO_FOCUS = Focus()
 USUAL = Scale()
 SHORT = Scale(quiet_heartbeats=12)
 """For mutants: what shows itself at all does so while faults last or when the cluster must heal."""
@@ -36,25 +47,25 @@ OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
 """The share of runs that have these kinds, however many kinds there are."""
 HARD_STATE_SHARE = 0.4
 FIVE_SHARE = 0.35
-NODES = (3, 5)
 CLIENTS_MAX = 4
 TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (800, 2400))
 """Heartbeat and election timeout."""
 
 
-def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None) -> Plan:
+def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus: Focus = NO_FOCUS) -> Plan:
     """The plan of a seed. ``nodes`` overrides how many there are, and nothing else."""
     shape, content = stream(seed, "shape"), stream(seed, "faults")
     drawn = 5 if shape.random() < FIVE_SHARE else 3
     hard_state = shape.choice(sorted(HARD_STATES)) if shape.random() < HARD_STATE_SHARE else ""
+    hard_state = focus.hard_state or hard_state
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
-    settings = _settings(stream(seed, "settings"))
+    settings = _settings(stream(seed, "settings")) | dict(focus.settings)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in HARD_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():
             settings["resources"] += f" {needed}"
-    faults = _faults(content, safety_ns, scale.pace_ns)
+    faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)
     return Plan(seed, nodes or drawn, clients, hard_state, settings, safety_ns, quiet_ns, faults)
 
 
@@ -62,8 +73,7 @@ def _around(random: Random, mean_ns: int) -> int:
     return round(mean_ns * random.uniform(0.5, 1.5) / MILLISECOND) * MILLISECOND
 
 
-def _faults(random: Random, safety_ns: int, pace_ns: int) -> tuple[Fault, ...]:
-    chosen = _subset(random)
+def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> tuple[Fault, ...]:
     weights = [KINDS[name].weight for name in chosen]
     faults = []
     at_ns = random.randint(0, 2 * pace_ns)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
+from fencepost.jepsen.proof.mutants.rare import RARE
 from fencepost.jepsen.proof.planting import NotPlanted, planted
 from fencepost.jepsen.proof.runner import Task, hunt
-from fencepost.jepsen.proof.schedule import SHORT
+from fencepost.jepsen.proof.schedule import SHORT, plan_of
 from fencepost.raft.core import quorum
 from fencepost.raft.core.configuration import Configuration
 
@@ -54,3 +55,20 @@ def test_planting_needs_exactly_one_place_of_a_function() -> None:
     with planted(Configuration.quorum.fget, "// 2 + 1", "// 3 + 1"):  # type: ignore[attr-defined]
         assert Configuration(("a", "b", "c", "d", "e")).quorum == 2
     assert Configuration.quorum.fget.__code__ is before  # type: ignore[attr-defined]
+
+
+def test_every_focus_names_a_mutant_and_shapes_its_plan() -> None:
+    assert set(RARE) <= set(MUTANTS)
+    for focus in RARE.values():
+        plan = plan_of(1, focus=focus)
+        assert set(plan.settings) == set(plan_of(1).settings)
+        assert focus.hard_state in ("", plan.hard_state)
+        assert not focus.kinds or {fault.kind for fault in plan.faults} <= set(focus.kinds.split())
+
+
+def test_a_mutant_of_a_property_is_caught_only_if_it_hides_a_violation(monkeypatch) -> None:
+    monkeypatch.setattr("fencepost.jepsen.proof.runner.TRIAL_SEEDS_MAX", 3)
+    mutant = MUTANTS["committed by quorum: if lacks:"]
+    assert hunt(Task(1, SHORT, mutant.name)).caught
+    monkeypatch.setitem(MUTANTS, mutant.name, mutant._replace(fault=mutant.line))
+    assert not hunt(Task(1, SHORT, mutant.name)).caught

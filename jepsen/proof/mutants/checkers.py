@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from ....raft.core.token import FencingToken
@@ -26,7 +25,7 @@ from ...checkers import (
     violations,
 )
 from ...checkers.search import _Search
-from .mutant import Mutant
+from .mutant import mutants_of
 
 
 def _write(value: int, invoke: int, end: int | None, *, who: int = 1, status: Status = Status.OK) -> Operation:
@@ -113,8 +112,7 @@ def settled() -> None:
             raise AssertionError(f"{about.value}: not seen")
 
 
-def _mutant(name: str, function: Callable[..., Any], line: str, fault: str, sees: Callable[[], None]) -> Mutant:
-    return Mutant(name, "checkers", function, line, fault, sees)
+_mutant = mutants_of("checkers")
 
 
 MUTANTS = (

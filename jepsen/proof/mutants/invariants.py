@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from ...invariants.activation_barrier import ActivationBarrier
@@ -17,29 +16,11 @@ from ...invariants.leader_completeness import LeaderCompleteness
 from ...invariants.log_matching import LogMatching
 from ...invariants.property import Property
 from ...invariants.snapshot_equals_replay import SnapshotEqualsReplay
-from ..life import Life
-from ..schedule import SHORT, plan_of
-from . import effects, outbox, protocol, resource
 from .mutant import Mutant
-
-SEEDS = range(1, 25)
-"""Within so many seeds an invariant sees the mutant that it is known by."""
-
-_PRODUCT = {each.name: each for part in (effects, outbox, protocol, resource) for each in part.MUTANTS}
-
-
-def sees(looks: type[Property], mutant: str) -> None:
-    """Raises AssertionError unless this invariant is what ends one of the seeds."""
-    for seed in SEEDS:
-        with _PRODUCT[mutant].plant():
-            failure = Life(plan_of(seed, SHORT)).run().failure
-        if failure is not None and failure.about == looks.name:
-            return
-    raise AssertionError(f"{looks.name} does not see that {mutant}")
 
 
 def _mutant(looks: type[Property], function: Callable[..., Any], line: str, fault: str, by: str) -> Mutant:
-    return Mutant(f"{looks.name}: {line.strip()}", "invariants", function, line, fault, partial(sees, looks, by))
+    return Mutant(f"{looks.name}: {line.strip()}", "invariants", function, line, fault, hides=(looks.name, by))
 
 
 MUTANTS = (

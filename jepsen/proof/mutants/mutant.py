@@ -19,10 +19,17 @@ class Mutant(NamedTuple):
     fault: str
     sees: Check | None = None
     """What must fail under the fault, and passes without it. None: seeds are run until one fails."""
+    hides: tuple[str, str] | None = None
+    """For a mutant of a property: the property's name, and a mutant of the product that it then fails to report."""
 
     def plant(self) -> Any:
         """The fault, while a ``with`` block lasts."""
         return planted(self.function, self.line, self.fault)
+
+
+def mutants_of(area: str) -> Callable[..., Mutant]:
+    """The constructor of :class:`Mutant` with the area filled in."""
+    return lambda name, *fields: Mutant(name, area, *fields)
 
 
 class Trial(NamedTuple):

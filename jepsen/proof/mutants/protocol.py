@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from ....raft.core import (
     append_entries,
     commitment,
@@ -22,11 +19,9 @@ from ....raft.core.progress import Progress
 from ....raft.core.state import RaftState
 from ....raft.core.step import Raft
 from ....raft.node.apply.backlog import ApplyBacklog
-from .mutant import Mutant
+from .mutant import mutants_of
 
-
-def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> Mutant:
-    return Mutant(name, "protocol", function, line, fault)
+_mutant = mutants_of("protocol")
 
 
 MUTANTS = (

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from ....resources.common import ledger
 from ...sim.memory_resource import FakeResource
-from .mutant import Mutant
+from .mutant import mutants_of
 
-
-def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> Mutant:
-    return Mutant(name, "resource", function, line, fault)
+_mutant = mutants_of("resource")
 
 
 MUTANTS = (

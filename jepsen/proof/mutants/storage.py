@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from ....storage import chain, log_store, records, recovery, statefiles
 from ....storage.entry_reader import EntryIndex, EntryReader
 from ....storage.log_store import FileLogStore
@@ -12,11 +9,9 @@ from ....storage.recovery import Replay
 from ....storage.segments import ActiveSegment
 from ....storage.snapshot_files import Draft
 from ....storage.tail import LogTail
-from .mutant import Mutant
+from .mutant import mutants_of
 
-
-def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> Mutant:
-    return Mutant(name, "storage", function, line, fault)
+_mutant = mutants_of("storage")
 
 
 MUTANTS = (
