@@ -1,8 +1,4 @@
-"""``fencepost jepsen check``: whether recorded histories are linearizable.
-
-The proof stands above the command line (docs/architecture.md), so this module knows it only while it
-runs: the package ``jepsen`` is loaded inside the function, by nobody else.
-"""
+"""``fencepost jepsen check``: whether recorded histories are linearizable. Imports the checkers lazily."""
 
 from __future__ import annotations
 
@@ -34,19 +30,16 @@ _COLUMNS = (
     "check",
     cls=FencepostCommand,
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen check history.jsonl ledger.jsonl -v"),
-    short_help="Judge recorded histories.",
-    help="Judge recorded histories, files of one operation a line: one line each, `FILE ok`, `FILE illegal` or "
-    "`FILE unknown`. Ok is a history that is linearizable. Illegal: no order of its operations, true to time, explains "
-    "their answers; with -v the first answer that fits nowhere is told on stderr. Unknown: the search was given up at "
-    "its bound. The operations say what kind of object it is: read, write, cas: a register; append or sappend: a list "
-    "or a string; apply: a fenced resource.\n\n"
-    "Exit code 8 if a history is illegal, else 1 if one is unknown; 2 if a file is no history: the others are judged "
-    "all the same.",
+    short_help="Check histories for linearizability.",
+    help="Check recorded histories (one JSON operation per line) for linearizability. Prints `FILE ok`, "
+    "`FILE illegal`, or `FILE unknown` if the search reached its limit. With -v, shows on stderr the first response "
+    "that no order explains. The operations select the model: read, write and cas a register; append and sappend a "
+    "list or string; apply a fenced resource.\n\n"
+    "Exit code 8 if a history is illegal, otherwise 1 if one is unknown. Exit code 2 if a file is invalid; the "
+    "others are still checked.",
 )
 @click.argument("files", metavar="FILE…", nargs=-1, required=True)
-@click.option(
-    "--steps", type=click.IntRange(1), metavar="N", help="Bound on the search at each key. Default: five million."
-)
+@click.option("--steps", type=click.IntRange(1), metavar="N", help="Search limit per key. Default: five million.")
 @click.pass_context
 def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None:
     from ...jepsen.checkers import STEPS_MAX, check, read_history

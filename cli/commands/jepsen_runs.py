@@ -1,7 +1,4 @@
-"""``fencepost jepsen run`` and ``replay``: lives of a simulated cluster, each decided by its seed.
-
-As ``jepsen check``, they know the proof only while they run.
-"""
+"""``fencepost jepsen run`` and ``replay``: seeded simulations. Imports the simulator lazily."""
 
 from __future__ import annotations
 
@@ -34,7 +31,7 @@ _COLUMNS = (
 
 Option = Callable[[Any], Any]
 _NODES: Option = click.option(
-    "--nodes", type=click.IntRange(1, 7), metavar="N", help="So many nodes, instead of what the seed says."
+    "--nodes", type=click.IntRange(1, 7), metavar="N", help="The number of nodes. Default: chosen by the seed."
 )
 
 
@@ -48,7 +45,7 @@ class SeedRange(click.ParamType[range]):
             return value
         first, dots, last = str(value).partition("..")
         if not first.isdigit() or (dots and not last.isdigit()):
-            self.fail(f"{value!r} is no seed and no range such as 1..100", param, ctx)
+            self.fail(f"{value!r} is not a seed or a range such as 1..100", param, ctx)
         found = range(int(first), int(last if dots else first) + 1)
         if not 0 < len(found) <= SEEDS_MAX:
             self.fail(f"{value!r} names no seeds, or more than {SEEDS_MAX:,}", param, ctx)
@@ -73,15 +70,12 @@ class FaultNumbers(click.ParamType[tuple[int, ...]]):
     "run",
     cls=FencepostCommand,
     examples=("fencepost jepsen run --seeds 1..2", "fencepost jepsen run --seeds 7 --nodes 5 -o json"),
-    short_help="Live a simulated cluster through faults, seed by seed.",
-    help="Live a simulated cluster through faults, a life for each seed: whole nodes on simulated time, disks, network "
-    "and resources, and everything that must hold looked at after every event. One line each, `SEED ok` or `SEED "
-    "violated`, and for what was violated the command that shows it again on stderr.\n\n"
+    short_help="Simulate a cluster under faults.",
+    help="Simulate a cluster under faults, once per seed, and check the invariants after every event. Prints "
+    "`SEED ok` or `SEED violated`, and on stderr a replay command for each violation.\n\n"
     "Exit code 8 if anything was violated.",
 )
-@click.option(
-    "--seeds", type=SeedRange(), required=True, metavar="A..B", help="Which seeds; one, or both ends of many."
-)
+@click.option("--seeds", type=SeedRange(), required=True, metavar="A..B", help="A seed or an inclusive range.")
 @_NODES
 @click.pass_context
 def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
@@ -103,24 +97,24 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
     "replay",
     cls=FencepostCommand,
     examples=("fencepost jepsen replay 7", "fencepost jepsen replay 7 --faults 0,2 --safety 4.5 --quiet-for 0 -v"),
-    short_help="Live the life of one seed again.",
-    help="Live the life of one seed again, exactly as it was, or a part of it: only some of its faults, for a shorter "
-    "time. With -v the plan and the last events are told on stderr; jepsen/README.md explains the format.\n\n"
+    short_help="Replay one seed.",
+    help="Replay one seed exactly, or with fewer faults or for less time. With -v, prints the plan and the last events "
+    "on stderr; jepsen/README.md explains the format.\n\n"
     "Exit code 8 if anything was violated.",
 )
 @click.argument("seed", metavar="SEED", type=click.IntRange(0))
 @_NODES
-@click.option("--clients", type=click.IntRange(1, 9), metavar="N", help="So many clients.")
-@click.option("--faults", type=FaultNumbers(), metavar="I,J", help="Only these faults of the plan, by number; or none.")
-@click.option("--safety", type=click.FloatRange(0), metavar="S", help="The phase with faults lasts for S seconds.")
-@click.option("--quiet-for", type=click.FloatRange(0), metavar="S", help="The quiet after it lasts for S seconds.")
-@click.option("--from-boot", is_flag=True, help="Begin with empty disks, whatever the seed says.")
+@click.option("--clients", type=click.IntRange(1, 9), metavar="N", help="The number of clients.")
+@click.option("--faults", type=FaultNumbers(), metavar="I,J", help="Keep only these numbered faults, or `none`.")
+@click.option("--safety", type=click.FloatRange(0), metavar="S", help="Seconds during which faults are injected.")
+@click.option("--quiet-for", type=click.FloatRange(0), metavar="S", help="Seconds to run after healing.")
+@click.option("--from-boot", is_flag=True, help="Start with empty disks.")
 @click.option("--plan", "plan_file", type=click.Path(path_type=Path), metavar="FILE", help="Read the plan from a file.")
 @click.option(
-    "--save-plan", type=click.Path(path_type=Path), metavar="FILE", help="Write the plan to a file, to change it."
+    "--save-plan", type=click.Path(path_type=Path), metavar="FILE", help="Write the plan to a file for editing."
 )
-@click.option("--mutant", default="", metavar="NAME", help="With this fault planted into the product.")
-@click.option("--shrink", is_flag=True, help="Look for the smallest part of it that is violated in the same way.")
+@click.option("--mutant", default="", metavar="NAME", help="Plant this bug in the code.")
+@click.option("--shrink", is_flag=True, help="Find the smallest plan that fails the same way.")
 @click.pass_context
 def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_plan: Path | None, **asked: Any) -> None:
     from ...jepsen.proof.mutants import MUTANTS

@@ -19,12 +19,8 @@ def _parser() -> argparse.ArgumentParser:
     made = actions.add_parser("run", help="commands over three resources, under faults of processes, hosts and network")
     made.add_argument("--commands", type=int, default=100_000)
     made.add_argument("--seed", type=int, default=1)
-    made.add_argument(
-        "--rate", type=float, default=200.0, help="commands a second, at most; 0: as fast as they are taken"
-    )
-    made.add_argument(
-        "--folder", default="", help="where everything lies, kept; by default a temporary folder that goes"
-    )
+    made.add_argument("--rate", type=float, default=200.0, help="commands per second; 0: unlimited")
+    made.add_argument("--folder", default="", help="keep the data in this folder; default: a temporary one")
     made.add_argument("--out", default="", help="where to write the report, as JSON")
     return parser
 

@@ -28,12 +28,12 @@ class Cell:
     """It is played once for each step, so one of them can be asked for: ``name@7``."""
 
 
-NO_CLAIM = "a handler without a claim hook hears of no claim: the fence rises with the first write"
-NO_COPY = "a handler cannot tell a fence that was put back from one that is to rise with the write"
+NO_CLAIM = "without a claim hook, the fence rises only with the first write"
+NO_COPY = "a handler cannot tell a restored fence from one that its write should raise"
 
 CELLS = (
     Cell("one-effect", "one attempt has one effect, and the leader goes on", repeats.one_effect, ALL),
-    Cell("refused", "what is refused has no effect", repeats.refused, ALL),
+    Cell("refused", "a rejected payload has no effect", repeats.refused, ALL),
     Cell("same-id-twice", "the same id twice", repeats.same_id_twice, DEDUPED),
     Cell("two-leaders", "the same id from two leaders", repeats.two_leaders, DEDUPED),
     Cell("two-attempts", "two attempts in one term, the first one later", repeats.two_attempts, DEDUPED),
@@ -55,8 +55,8 @@ CELLS = (
         FENCED,
         beyond_a_handler=NO_COPY,
     ),
-    Cell("crash-before", "ended before the effect", interruptions.crash_before, DEDUPED, steps=True),
-    Cell("crash-after", "ended after the effect", interruptions.crash_after, DEDUPED, steps=True),
+    Cell("crash-before", "a crash before the effect", interruptions.crash_before, DEDUPED, steps=True),
+    Cell("crash-after", "a crash after the effect", interruptions.crash_after, DEDUPED, steps=True),
     Cell(
         "frozen",
         "frozen in the middle, and a successor does the same",
@@ -83,7 +83,7 @@ CELLS = (
     Cell("query", "the query knows what was applied and nothing else", faults.query, ALL, of_a_query=True),
     Cell(
         "query-after-crash",
-        "the query is right wherever the node was ended",
+        "the query is right after a crash at any step",
         interruptions.query_after_crash,
         ALL,
         of_a_query=True,

@@ -56,12 +56,12 @@ def query(setting: Setting, findings: Findings) -> None:
         stage.done(old, 1, "a")
         stage.claim(new, 2)
         known = new.query(stage.attempt("a"))
-        findings.expect_word(ALL, known, "who asked about what was applied", Word.DONE)
+        findings.expect_word(ALL, known, "a query for an applied operation", Word.DONE)
         unheard = new.query(stage.attempt("b", 2))
-        findings.expect_word(ALL, unheard, "who asked about what nobody sent", Word.FAILED)
+        findings.expect_word(ALL, unheard, "a query for an unknown operation", Word.FAILED)
         if stage.world.refused_payload is not None:
             payload = stage.world.refused_payload
             stage.run(new, 2, "c", 3, payload=payload)
             refused = new.query(stage.attempt("c", 3, payload=payload))
-            findings.expect_word(ALL, refused, "who asked about what was refused", Word.FAILED)
-        findings.expect(stage.effects() == ["a"], ALL, "asking had an effect of its own")
+            findings.expect_word(ALL, refused, "a query for a rejected operation", Word.FAILED)
+        findings.expect(stage.effects() == ["a"], ALL, "the query had a side effect")

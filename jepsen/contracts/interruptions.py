@@ -11,9 +11,10 @@ from contextlib import ExitStack
 
 from .node import Node, Said, Word
 from .scenes import Scene, each_step, name_step, steps_of
-from .stage import ALL, DEDUPED, FENCED, LANE, Findings, NotShown, Setting, Stage, token
+from .stage import ALL, DEDUPED, FENCED, LANE, Findings, Setting, Stage, token
 from .standing import Aside, Standing
 from .steps import Ended
+from .world import NotShown
 
 
 def crash_before(setting: Setting, findings: Findings) -> None:
@@ -35,7 +36,7 @@ def _crash(setting: Setting, findings: Findings, *, after: bool) -> None:
         findings.note = f"at {played} of its steps"
     elif after:
         _outcome_thrown_away(setting, findings)
-        findings.note = "ended when it had answered: between the effect and the answer it has no step"
+        findings.note = "crashed after returning: it has no step between the effect and the return"
     else:
         raise NotShown("all of its steps come after the effect")
 
@@ -146,7 +147,7 @@ def query_after_crash(setting: Setting, findings: Findings) -> None:
         scene.stage.claim(scene.other, 2)
         said = scene.other.query(scene.stage.attempt("a"))
         applied = "a" in scene.stage.effects()
-        findings.expect_word(ALL, said, f"who asked ({'' if applied else 'not '}applied)", _truth(applied))
+        findings.expect_word(ALL, said, f"the query ({'' if applied else 'not '}applied)", _truth(applied))
         name_step(findings, scene.place)
 
 
@@ -156,7 +157,9 @@ def _truth(applied: bool) -> Word:
 
 def _expect_truth(findings: Findings, late: Said, operation: str, effects: list[str]) -> None:
     if late.word is Word.DONE:
-        findings.expect(operation in effects, DEDUPED, f"who was frozen heard of success, and {operation} never was")
+        findings.expect(
+            operation in effects, DEDUPED, f"the frozen node got a success, but {operation} was not applied"
+        )
 
 
 Play = Callable[[Stage, Node, Standing], None]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from .node import Word
-from .stage import ALL, DEDUPED, FENCED, LANE, Findings, NotShown, Setting
+from .stage import ALL, DEDUPED, FENCED, LANE, Findings, Setting
+from .world import NotShown
 
 
 def one_effect(setting: Setting, findings: Findings) -> None:

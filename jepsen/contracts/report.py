@@ -83,7 +83,7 @@ class Report:
 
     @property
     def standing(self) -> Guarantee | None:
-        """The strongest guarantee that nothing speaks against, whether or not all of it was shown."""
+        """The strongest guarantee that no cell violates, whether or not all of it was shown."""
         return self._strongest(Verdict.VIOLATED)
 
     def cell(self, name: str) -> CellReport:
@@ -112,7 +112,7 @@ class Report:
         lines.append(f"the strongest guarantee that was shown{part}: {self.shown or 'none, not even naked'}")
         if self.standing is not self.shown and self.standing is not None:
             lacking = [c.title for c in self.cells if c.by(self.standing) is Verdict.NOT_SHOWN]
-            lines.append(f"nothing speaks against {self.standing}, but this was not shown: {', '.join(lacking)}")
+            lines.append(f"no cell violates {self.standing}, but this was not shown: {', '.join(lacking)}")
         return "\n".join(lines)
 
     def _strongest(self, *wrong: Verdict) -> Guarantee | None:

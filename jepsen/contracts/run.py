@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import NamedTuple
 
 from ...raft.core.errors import ConfigurationError
@@ -24,16 +25,16 @@ def effect_contract(
     bound_s: float = 10.0,
     patience_s: float = 0.1,
 ) -> Report:
-    """Run the fault matrix against a handler or a resource, and say which of its promises hold.
+    """Run the fault matrix against a handler or a resource, and report which guarantees hold.
 
-    ``make`` gives a fresh :class:`World` for each cell: the class itself will often do. ``guarantee`` is the declared
-    one, ``"fenced"``, ``"keyed"`` or ``"naked"``. ``queryable``: it can be asked what became of an operation;
-    ``ordered``: it keeps lanes in order by itself. ``only`` names cells, and where it ends in ``@7`` that step alone;
-    ``steps_max`` is at how many of its steps a node is stopped (0: all). No call takes longer than ``bound_s``; who has
-    to wait for a frozen node does so for ``patience_s`` or ten times what an attempt takes; then that node goes on.
+    ``make`` returns a fresh :class:`World` for each cell. ``guarantee`` is the declared one: ``"fenced"``, ``"keyed"``
+    or ``"naked"``. Set ``queryable`` if it can look up an operation's outcome, and ``ordered`` if it enforces lane
+    order itself. ``only`` selects cells; a suffix such as ``@7`` selects one step. A node is interrupted at up to
+    ``steps_max`` steps (0: all). Calls time out after ``bound_s``. A frozen node that blocks another is resumed after
+    ``patience_s``, or ten times the duration of an attempt if that is longer.
 
-    It blocks, runs nodes on threads of their own, and raises nothing about what it finds: :meth:`Report.check` does.
-    Raises :class:`ConfigurationError` for a guarantee or a cell that there is not.
+    Blocks, and runs each node on its own thread. Violations do not raise until :meth:`Report.check` is called.
+    Raises :class:`ConfigurationError` for an unknown guarantee or cell.
     """
     declared = _guarantee(guarantee)
     chosen = _chosen(only)
@@ -43,8 +44,8 @@ def effect_contract(
     call += ", queryable=True" * queryable + ", ordered=True" * ordered
     reports = []
     for cell, step in chosen:
-        promised = {each for each in cell.promised_by if _asked(cell, limits, queryable, ordered)}
-        placed = Setting(make, declared, steps_max, bound_s, patience_s, step)
+        promised = set(cell.promised_by if _asked(cell, limits, queryable, ordered) else ())
+        placed = replace(setting, only_step=step)
         reports.append(_report(cell, declared, promised, _why_not(cell, limits, declared), placed, call))
     return Report(subject, declared, tuple(reports), 0 if only is None else len(CELLS))
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from .node import Call, Node, Word
-from .stage import Broken, Findings, NotShown, Setting, Stage, token
+from .stage import Broken, Findings, Setting, Stage, token
+from .world import NotShown
 
 
 class Scene(NamedTuple):
@@ -39,7 +40,7 @@ def steps_of(setting: Setting) -> Steps:
         took_s = time.monotonic() - began
         node.stepper.disarm()
         if said.word is not Word.DONE:
-            raise Broken(f"a did not succeed where nothing was wrong: {said}")
+            raise Broken(f"a failed although no fault was injected: {said}")
         return Steps(node.stepper.steps, min(setting.bound_s, max(setting.patience_s, 10 * took_s)))
 
 
@@ -59,7 +60,7 @@ def each_step(setting: Setting, findings: Findings, *, lane: str = "", ending: b
                 yield Scene(stage, old, other, call, f"@{step} ({old.stepper.place})", patience_s)
     findings.note = f"at each of {total} steps" if played == total else f"at {played} of {total} steps"
     if not played:
-        raise NotShown(f"it came to an end before it stood at any of its {total} steps")
+        raise NotShown(f"it finished without reaching any of its {total} steps")
 
 
 def _spread(total: int, most: int) -> list[int]:

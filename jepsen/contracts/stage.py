@@ -16,7 +16,7 @@ from ...raft.outbox.codec import Command, digest
 from ...raft.ports import Attempt, Guarantee
 from .node import RESOURCE, Node, Said, Word
 from .steps import Files, Stepper
-from .world import NodeHandle, NotShown, World
+from .world import NodeHandle, World
 
 FENCED = frozenset({Guarantee.FENCED})
 DEDUPED = FENCED | {Guarantee.KEYED}
@@ -45,7 +45,7 @@ class Findings:
         self.expect(
             list(effects) in [list(way) for way in allowed],
             guarantees,
-            f"what took effect is {shown(effects)}, and it must be {ways}",
+            f"the effects were {shown(effects)}, expected {ways}",
         )
 
     def expect_once(self, guarantees: frozenset[Guarantee], effects: Sequence[str], *operations: str) -> None:
@@ -54,7 +54,7 @@ class Findings:
             self.expect(times == 1, guarantees, f"{operation} took effect {count(times)}: {shown(effects)}")
 
     def expect_word(self, guarantees: frozenset[Guarantee], said: Said, who: str, *allowed: Word) -> None:
-        self.expect(said.word in allowed, guarantees, f"{who} heard {said}, and must hear {' or '.join(allowed)}")
+        self.expect(said.word in allowed, guarantees, f"{who} heard {said}, expected {' or '.join(allowed)}")
 
 
 def shown(effects: Sequence[str]) -> str:
@@ -135,18 +135,15 @@ class Stage:
         """What has to succeed for the cell to be about anything. Raises :class:`Broken`."""
         said = self.run(node, term, operation, index, holder=holder, **rest)
         if said.word is not Word.DONE:
-            raise Broken(f"{operation} under token {token(term)} did not succeed where nothing was wrong: {said}")
+            raise Broken(f"{operation} under token {token(term)} failed although no fault was injected: {said}")
         return said
 
     def claim(self, node: Node, term: int, holder: str = "") -> Said:
         said = node.claim(token(term), holder or f"n{term}")
         if said.word is not Word.DONE:
-            raise Broken(f"the claim of token {token(term)} did not succeed where nothing was wrong: {said}")
+            raise Broken(f"the claim of token {token(term)} failed although no fault was injected: {said}")
         return said
 
 
 async def _awaited(found: Any) -> Any:
     return await found
-
-
-__all__ = ["ALL", "DEDUPED", "FENCED", "LANE", "Broken", "Findings", "NotShown", "Setting", "Stage", "token"]

@@ -45,7 +45,7 @@ class Standing:
         late = self._call.wait(self._bound_s)
         said = running.wait(self._bound_s * 3)
         if said is None:
-            return [Said(Word.SILENT, why="it never came to an end")], late
+            return [Said(Word.SILENT, why="it never finished")], late
         return (said if _all_done(said) else script()), late
 
 

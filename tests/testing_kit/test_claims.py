@@ -110,7 +110,7 @@ def test_a_right_one_is_shown_to_hear_of_claims() -> None:
     held = {cell.cell for cell in report.cells if cell.verdict == "held"}
     assert held >= {*CLAIM_CELLS, "query"}
     (copy,) = [cell for cell in report.cells if cell.cell == "old-copy"]
-    assert (copy.verdict, "put back" in copy.note) == ("not promised", True)
+    assert (copy.verdict, "restored fence" in copy.note) == ("not promised", True)
 
 
 @pytest.mark.parametrize(

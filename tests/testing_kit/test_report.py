@@ -121,7 +121,7 @@ def test_the_violated_cell_says_what_was_seen_and_how_to_see_it_again() -> None:
     good, bad = report.cells
     assert (good.verdict, good.seen, good.reproduce) == (Verdict.HELD, (), "")
     assert bad.verdict is Verdict.VIOLATED
-    assert bad.seen[0] == "token 1.1 after 1.2 heard done, and must hear STALE_LEADER"
+    assert bad.seen[0] == "token 1.1 after 1.2 heard done, expected STALE_LEADER"
     assert bad.reproduce == "effect_contract(ledger_world, 'fenced', only=[\"stale-after-newer\"])"
     assert bad.rather == "keyed"
     assert report.cell("stale-after-newer") is bad
@@ -146,7 +146,7 @@ def test_where_nothing_works_every_cell_says_so() -> None:
 
     report = effect_contract(Broken, "naked", only=["one-effect"])
     assert report.shown is None
-    assert "a under token 1.1 did not succeed where nothing was wrong" in report.cells[0].seen[0]
+    assert "a under token 1.1 failed although no fault was injected" in report.cells[0].seen[0]
 
 
 def _raise(context: EffectContext, payload: Any) -> None:
@@ -174,7 +174,7 @@ def test_the_strongest_guarantee_is_shown_only_if_all_of_it_was() -> None:
     assert report.summary() == (
         "Subject: fenced declared, keyed shown; 1 held, 0 violated, 1 not shown, 0 not promised"
     )
-    assert str(report).endswith("nothing speaks against fenced, but this was not shown: the second cell")
+    assert str(report).endswith("no cell violates fenced, but this was not shown: the second cell")
 
 
 def test_nothing_is_left_behind() -> None:
