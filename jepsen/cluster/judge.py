@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
@@ -13,17 +13,10 @@ from ...raft.outbox.operation import Operation, OperationState
 from ...raft.ports import Guarantee
 from ...resources.common.audit import check_ledger
 from ..invariants.calls import effects_of
-from ..invariants.f1_token_order import TokenOrder
-from ..invariants.f2_effect_once import EffectOnce
-from ..invariants.f3_effect_committed import EffectCommitted
-from ..invariants.f4_outcome_recorded import OutcomeRecorded
-from ..invariants.f5_token_elected import TokenElected
-from ..invariants.f6_lane_order import LaneOrder
-from ..invariants.f7_first_result import FirstResult
-from ..invariants.f8_mark_durable import MarkDurable
-from ..invariants.f9_stale_means_higher import StaleMeansHigher
+from ..invariants.effects import FirstResult
+from ..invariants.fence import MarkDurable, TokenElected
+from ..invariants.properties import RESOURCE_PROPERTIES
 from ..invariants.property import Property, PropertyViolated
-from ..invariants.reference import Reference
 from .evidence import Evidence, ResourceRecord, same_result
 from .recorded import Recorded
 
@@ -33,7 +26,7 @@ if TYPE_CHECKING:
 ONCE = "every command once"
 LOGS = "logs agree"
 AUDIT = "fence tables"
-F2, F4, F5, F7, F8 = (each.name for each in (EffectOnce, OutcomeRecorded, TokenElected, FirstResult, MarkDurable))
+F5, F7, F8 = (each.name for each in (TokenElected, FirstResult, MarkDurable))
 SENTENCES_MAX = 20
 """Of each check; more are counted."""
 
@@ -64,16 +57,15 @@ def judge(evidence: Evidence) -> Verdict:
     for sentence in evidence.disagreements:
         verdict.found(LOGS, sentence)
     recorded = Recorded(evidence)
-    reference = Reference(recorded.ledger)
     for term, nodes in evidence.leaders.items():
         if len(set(nodes)) > 1:
             verdict.found(F5, f"term {term} was led by {' and '.join(sorted(set(nodes)))}")
-    properties = _properties(recorded, reference)
+    properties = [kind(recorded.ledger) for kind in RESOURCE_PROPERTIES]
     for name in evidence.resources:
         _look(verdict, recorded, name, properties)
     for each in properties:
         _told(verdict, each.finished)
-    operations = reference.at_end().machine.operations
+    operations = recorded.ledger.reference.at_end().machine.operations
     _once(verdict, evidence, operations)
     for record in evidence.resources.values():
         if record.guarantee is Guarantee.FENCED:
@@ -83,21 +75,6 @@ def judge(evidence: Evidence) -> Verdict:
     for sentence in _marks_fell(evidence):
         verdict.found(F8, sentence)
     return verdict
-
-
-def _properties(recorded: Recorded, reference: Reference) -> list[Property]:
-    ledger = recorded.ledger
-    return [
-        TokenOrder(ledger),
-        EffectOnce(ledger),
-        EffectCommitted(ledger, reference),
-        OutcomeRecorded(ledger, reference),
-        TokenElected(ledger),
-        LaneOrder(ledger),
-        FirstResult(ledger),
-        MarkDurable(ledger),
-        StaleMeansHigher(ledger),
-    ]
 
 
 def _look(verdict: Verdict, recorded: Recorded, name: str, properties: list[Property]) -> None:
@@ -119,8 +96,7 @@ def _look(verdict: Verdict, recorded: Recorded, name: str, properties: list[Prop
         highest = max(highest, call.token)
 
 
-def _told(verdict: Verdict, look: object, *arguments: object) -> None:
-    assert callable(look)
+def _told(verdict: Verdict, look: Callable[..., None], *arguments: object) -> None:
     try:
         look(*arguments)
     except PropertyViolated as violated:

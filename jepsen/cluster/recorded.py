@@ -46,16 +46,6 @@ class RecordedResource:
         """None of them is ever put back to a backup here."""
 
 
-class LoggedSuccess:
-    """An attempt that the cluster's log says succeeded."""
-
-    __slots__ = ("row", "token")
-
-    def __init__(self, token: FencingToken, row: OutcomeRow) -> None:
-        self.token = token
-        self.row = row
-
-
 class Recorded:
     """The whole of the evidence. ``ledger`` is what the properties are made with."""
 
@@ -71,13 +61,13 @@ class Recorded:
         }
         self.holders: dict[tuple[str, FencingToken], str] = {}
         """By resource and token: who was activated there, by the log."""
-        self.successes: dict[int, list[LoggedSuccess]] = defaultdict(list)
+        self.successes: dict[int, list[tuple[FencingToken, OutcomeRow]]] = defaultdict(list)
         """By the index of the command."""
         self._read_log()
         for term, nodes in evidence.leaders.items():
             # More than one leader of a term is found by :func:`.judge.judge`.
             start = self.ledger.no_ops.get(term, 0)
-            self.ledger.leaderships[term] = Leadership(term, nodes[0], 0, start, (), 0)
+            self.ledger.leaderships[term] = Leadership(term, nodes[0], 0, start, ())
 
     def _read_log(self) -> None:
         for entry in self.evidence.entries:
@@ -89,7 +79,7 @@ class Recorded:
             elif isinstance(made, Outcome):
                 for row in made.rows:
                     if row.verdict == Verdict.SUCCEEDED:
-                        self.successes[row.index].append(LoggedSuccess(made.token, row))
+                        self.successes[row.index].append((made.token, row))
 
     # -- calls --------------------------------------------------------------------------------------
 
@@ -157,13 +147,13 @@ class Recorded:
             if command.resource != record.name or not noted[operation_id]:
                 continue
             first = noted[operation_id][0]
-            for success in self.successes[index]:
-                if (success.token, success.row.attempt) != (first.token, first.attempt):
+            for token, logged in self.successes[index]:
+                if (token, logged.attempt) != (first.token, first.attempt):
                     row = EffectRow(operation_id, command.lane, index, command.payload)
-                    attempt = _attempt(row, success.row.attempt, first.digest, success.row.result, replayed=True)
-                    holder = self.holders.get((record.name, success.token), "")
-                    call = _call(record.name, success.token, holder, (attempt,), 0)
-                    (late[operation_id] if success.token < first.token else found[success.token]).append(call)
+                    attempt = _attempt(row, logged.attempt, first.digest, logged.result, replayed=True)
+                    holder = self.holders.get((record.name, token), "")
+                    call = _call(record.name, token, holder, (attempt,), 0)
+                    (late[operation_id] if token < first.token else found[token]).append(call)
         return found, late
 
     def _keyed(self, record: ResourceRecord) -> Iterator[ResourceCall]:

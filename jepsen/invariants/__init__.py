@@ -1,4 +1,4 @@
-"""What must hold of a simulated cluster, one file a property, looked at after every event.
+"""What must hold of a simulated cluster, checked after every event.
 
     properties = all_properties(world)      # before the nodes are started
     ...

@@ -12,7 +12,6 @@ from ..sim.jobs import Invocation, Kind, Reply
 from .ledger import Ledger
 from .observed import Leadership, ObservedNode
 from .property import Property
-from .reference import Reference
 
 _KINDS = {Kind.SUBMIT: int(EntryKind.OUTBOX), Kind.PROPOSE: int(EntryKind.EMBEDDED)}
 
@@ -33,9 +32,8 @@ class Promise(NamedTuple):
 class Acknowledged(Property):
     name = "acknowledged"
 
-    def __init__(self, ledger: Ledger, reference: Reference) -> None:
+    def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._reference = reference
         self.promises: dict[int, Promise] = {}
         """By index: the first one about it."""
         self._outcomes: dict[str, Promise] = {}
@@ -88,7 +86,7 @@ class Acknowledged(Property):
             raise self.broken(f"{node} leads term {leadership.term} without index {index}: {_text(promise)}")
 
     def finished(self) -> None:
-        replay = self._reference.at_end()
+        replay = self.ledger.reference.at_end()
         for index, promise in self.promises.items():
             self._check_committed(promise)
             for node in self.ledger.members():

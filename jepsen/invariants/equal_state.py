@@ -12,7 +12,7 @@ from ...raft.outbox.invariants import check
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property
-from .reference import Reference, state_hash
+from .reference import state_hash
 
 EVERY_LEAST = 64
 """Applied entries of one node between two looks, at least; and a part of all that it has applied:"""
@@ -26,9 +26,8 @@ class EqualState(Property):
 
     name = "equal state"
 
-    def __init__(self, ledger: Ledger, reference: Reference) -> None:
+    def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._reference = reference
         self._due: dict[str, int] = {}
         self._passed: dict[str, int] = {}
         self._held: dict[int, tuple[bytes, str]] = {}
@@ -42,7 +41,7 @@ class EqualState(Property):
         index = entries[-1].index
         if index < self._due[node.name]:
             return
-        behind = index < self._reference.applied and index not in self._held
+        behind = index < self.ledger.reference.applied and index not in self._held
         passed = self._passed.get(node.name, 0)
         if behind and passed < BEHIND_MAX:
             # The reference would have to begin anew; where the next batch ends it may not be ahead.
@@ -61,7 +60,7 @@ class EqualState(Property):
             del self._held[next(iter(self._held))]
         if other[0] != held:
             raise self.broken(f"at index {index} {node} has state {held.hex()} and {other[1]} has {other[0].hex()}")
-        wanted = self._reference.hash_at(index)
+        wanted = self.ledger.reference.hash_at(index)
         if wanted is not None and held != wanted:
             raise self.broken(f"at index {index} {node} has state {held.hex()}; replaying the log gives {wanted.hex()}")
         try:  # What can be derived is not in the hash, and may be wrong on one node alone.

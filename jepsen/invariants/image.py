@@ -5,6 +5,8 @@ Kept from the writes alone, so it can be compared with what the core believes.
 
 from __future__ import annotations
 
+from copy import copy
+
 from ...raft.core.configuration import Configuration, decode_configuration
 from ...raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ...raft.core.events import Persist
@@ -17,16 +19,6 @@ class LogImage:
 
     ``snapshot`` is the newest one that is durable there: it stands for everything that it covers.
     """
-
-    __slots__ = (
-        "commit_index",
-        "configurations",
-        "entries",
-        "hard_state",
-        "previous_index",
-        "previous_term",
-        "snapshot",
-    )
 
     def __init__(
         self,
@@ -52,15 +44,7 @@ class LogImage:
         self._note(self.entries)
 
     def copy(self) -> LogImage:
-        made = LogImage(
-            self.configurations[0][1],
-            self.hard_state,
-            None,
-            self.previous_index,
-            self.previous_term,
-            self.snapshot,
-            self.commit_index,
-        )
+        made = copy(self)
         made.entries = self.entries.copy()
         made.configurations = self.configurations.copy()
         return made

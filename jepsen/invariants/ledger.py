@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.outbox.codec import ACTIVATION, SUBMIT, Activation, Command, decode
+from ...raft.outbox.codec import SUBMIT, Command, decode
 from .observed import Leadership, ObservedNode
+from .reference import Reference
 
 if TYPE_CHECKING:
     from ..sim.world import World
@@ -48,8 +49,7 @@ class Ledger:
         """By index: every committed submission, repetitions included."""
         self.first_index: dict[str, int] = {}
         """By operation id: where it was committed first."""
-        self.activations: dict[tuple[str, int, int], int] = {}
-        """By resource, incarnation and term: where an activation with that token was committed first."""
+        self.reference = Reference(self)
         self.quorum_lost = False
         """Declared: the disks of a majority are not what they were. What was committed may be gone."""
 
@@ -96,10 +96,6 @@ class Ledger:
             assert isinstance(command, Command)
             self.commands[entry.index] = command
             self.first_index.setdefault(command.operation_id, entry.index)
-        elif kind == ACTIVATION:
-            activation = decode(entry.data)
-            assert isinstance(activation, Activation)
-            self.activations.setdefault((activation.resource, *activation.token), entry.index)
 
     def begin_at(self, index: int, term: int) -> None:
         """What lies up to here is taken for committed and not known."""

@@ -27,8 +27,6 @@ class Leadership(NamedTuple):
     """Of its no-op."""
     runs: tuple[tuple[int, int], ...]
     """(first index, term) of every run of entries of one term in its log; the first is what its log began behind."""
-    elected_ns: int
-    """When, in the world's nanoseconds."""
 
     def term_at(self, index: int) -> int:
         """The term of its entry at ``index``; -1 where that was not known any more. From its no-op on a leader
@@ -52,42 +50,12 @@ def runs_of(image: LogImage) -> tuple[tuple[int, int], ...]:
 class ObservedNode:
     """What is known of one node. ``raft`` and ``node`` are those of the process that runs, or of the last one."""
 
-    __slots__ = (
-        "applied",
-        "asked",
-        "boot",
-        "contacts",
-        "disk",
-        "disk_before",
-        "fate",
-        "in_force",
-        "lost",
-        "name",
-        "newest",
-        "node",
-        "pending",
-        "quorum_contact",
-        "raft",
-        "renews_until",
-        "restoring",
-        "settled",
-        "spoken_term",
-        "started_ns",
-        "state",
-        "summary",
-        "up",
-        "votes",
-        "vouched_index",
-        "vouched_term",
-    )
-
     def __init__(self, node: SimNode) -> None:
         self.name = node.name
         self.node = node
         self.raft: SimRaft = node.raft
         self.boot = 0
         self.up = False
-        self.started_ns = 0
         self.applied = 0
         """The last index that the running process has applied."""
         self.asked: LogImage
@@ -127,12 +95,12 @@ class ObservedNode:
 
     # -- life ---------------------------------------------------------------------------------------
 
-    def begin(self, node: SimNode, now_ns: int) -> None:
+    def begin(self, node: SimNode) -> None:
         """A process has started: what its start has read is what the disk holds."""
         raft = node.raft
         known = self.boot > 0 and not self.fate
         self.disk_before = self.disk if known else None
-        self.node, self.raft, self.boot, self.up, self.started_ns = node, raft, node.boot, True, now_ns
+        self.node, self.raft, self.boot, self.up = node, raft, node.boot, True
         self.asked = image_of(node)
         self.disk = self.asked.copy()
         self.in_force, self.newest = raft.configuration, self.asked.configurations[-1]
@@ -158,9 +126,6 @@ class ObservedNode:
         answer to a heartbeat, and is kept by itself."""
         summary, contact = self.summary, self.quorum_contact
         return summary if summary.quorum_contact == contact else summary._replace(quorum_contact=contact)
-
-    def end(self) -> None:
-        self.up = False
 
     def synced(self, write: Persist) -> None:
         """A write is on the disk."""

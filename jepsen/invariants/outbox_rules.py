@@ -33,7 +33,7 @@ from ...raft.outbox.transitions import Finding, Verdict
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property
-from .reference import Reference, Replay
+from .reference import Replay
 
 _FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)
 _AFTER = {
@@ -90,15 +90,14 @@ def standing(operation: Operation) -> Standing:
 class OutboxRules(Property):
     name = "outbox"
 
-    def __init__(self, ledger: Ledger, reference: Reference) -> None:
+    def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._reference = reference
         self._replay: Replay | None = None
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
         replay = self._replay
-        if replay is None or replay.applier.last_applied < self._reference.start_index:
-            replay = self._replay = self._reference.fresh()
+        if replay is None or replay.applier.last_applied < self.ledger.reference.start_index:
+            replay = self._replay = self.ledger.reference.fresh()
         applied = replay.applier.last_applied
         if applied < entries[0].index - 1:
             replay.applier.apply(self.ledger.slice(applied + 1, entries[0].index - 1))

@@ -32,17 +32,10 @@ from .committed_for_ever import CommittedForEver
 from .configuration import ConfigurationInForce
 from .core import Core
 from .durable_before_said import DurableBeforeSaid
+from .effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
 from .election_safety import ElectionSafety
 from .equal_state import EqualState
-from .f1_token_order import TokenOrder
-from .f2_effect_once import EffectOnce
-from .f3_effect_committed import EffectCommitted
-from .f4_outcome_recorded import OutcomeRecorded
-from .f5_token_elected import TokenElected
-from .f6_lane_order import LaneOrder
-from .f7_first_result import FirstResult
-from .f8_mark_durable import MarkDurable
-from .f9_stale_means_higher import StaleMeansHigher
+from .fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .leader_append_only import LeaderAppendOnly
 from .leader_completeness import LeaderCompleteness
 from .lease import Lease
@@ -55,7 +48,6 @@ from .one_change_in_flight import OneChangeInFlight
 from .outbox_rules import OutboxRules
 from .property import HOOKS, DiskFate, Property
 from .reads import Reads
-from .reference import Reference
 from .snapshot_equals_replay import SnapshotEqualsReplay
 from .state_machine_safety import StateMachineSafety
 from .watch import is_settled, note_contact, state_of, watched
@@ -64,6 +56,43 @@ if TYPE_CHECKING:
     from ..sim.node import SimNode
     from ..sim.world import World
 
+
+NODE_PROPERTIES: tuple[type[Property], ...] = (
+    Core,
+    Monotone,
+    LogMatching,
+    ElectionSafety,
+    LeaderAppendOnly,
+    StateMachineSafety,
+    CommittedByQuorum,
+    CommittedForEver,
+    LeaderCompleteness,
+    DurableBeforeSaid,
+    ConfigurationInForce,
+    OneChangeInFlight,
+    SnapshotEqualsReplay,
+    EqualState,
+    Acknowledged,
+    Lease,
+    Reads,
+    MajorityTime,
+    Authority,
+    ActivationBarrier,
+    OutboxRules,
+    BoundedConcurrency,
+)
+RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
+    TokenOrder,
+    EffectOnce,
+    EffectCommitted,
+    OutcomeRecorded,
+    TokenElected,
+    LaneOrder,
+    FirstResult,
+    MarkDurable,
+    StaleMeansHigher,
+)
+"""Also checked on the records of real clusters."""
 
 _EVERY_DAY = (Receive, Tick, Durable, Propose)
 
@@ -74,56 +103,15 @@ class Properties(Observer):
     def __init__(self, world: World) -> None:
         self.world = world
         ledger = self.ledger = Ledger(world)
-        reference = self.reference = Reference(ledger)
-        self.lease = Lease(ledger)
-        self.reads = Reads(ledger)
-        self.acknowledged = Acknowledged(ledger, reference)
-        self.equal_state = EqualState(ledger, reference)
-        self.all: list[Property] = [
-            Core(ledger),
-            Monotone(ledger),
-            LogMatching(ledger),
-            ElectionSafety(ledger),
-            LeaderAppendOnly(ledger),
-            StateMachineSafety(ledger),
-            CommittedByQuorum(ledger),
-            CommittedForEver(ledger),
-            LeaderCompleteness(ledger),
-            DurableBeforeSaid(ledger),
-            ConfigurationInForce(ledger),
-            OneChangeInFlight(ledger),
-            SnapshotEqualsReplay(ledger, reference),
-            self.equal_state,
-            self.acknowledged,
-            self.lease,
-            self.reads,
-            MajorityTime(ledger),
-            Authority(ledger),
-            ActivationBarrier(ledger),
-            OutboxRules(ledger, reference),
-            BoundedConcurrency(ledger),
-            TokenOrder(ledger),
-            EffectOnce(ledger),
-            EffectCommitted(ledger, reference),
-            OutcomeRecorded(ledger, reference),
-            TokenElected(ledger),
-            LaneOrder(ledger),
-            FirstResult(ledger),
-            MarkDurable(ledger),
-            StaleMeansHigher(ledger),
-        ]
+        self.reference = ledger.reference
+        self.all: list[Property] = []
         self.jobs: dict[Job, None] = {}
         """Everything that clients have asked for, in order."""
         self.steps_looked_at = 0
         """Steps for which a glance was not enough."""
-        self._hooks: dict[str, list[Callable[..., None]]] = {
-            hook: [getattr(each, hook) for each in self.all if getattr(type(each), hook) is not getattr(Property, hook)]
-            for hook in HOOKS
-        }
-        # The ones that are told most often.
-        hooks = self._hooks
-        self._said, self._stepped, self._applied = hooks["said"], hooks["stepped"], hooks["applied"]
-        self._wrote, self._syncing, self._commits = hooks["wrote"], hooks["syncing"], hooks["committed"]
+        self._hooks: dict[str, list[Callable[..., None]]] = {hook: [] for hook in HOOKS}
+        for kind in (*NODE_PROPERTIES, *RESOURCE_PROPERTIES):
+            self.add(kind(ledger))
         self._nodes = ledger.nodes
         self.known_before: dict[str, MemoryStore] = {}
         """What resources held when the world began, where that is anything."""
@@ -150,7 +138,7 @@ class Properties(Observer):
         if seen is None:
             seen = self._nodes[node.name] = ObservedNode(node)
         first = seen.boot == 0
-        seen.begin(node, self.ledger.now_ns)
+        seen.begin(node)
         if first:
             self._adopt(seen)
         self._tell("started", seen)
@@ -176,7 +164,7 @@ class Properties(Observer):
 
     def node_ended(self, node: SimNode, why: str) -> None:
         seen = self._nodes[node.name]
-        seen.end()
+        seen.up = False
         self._tell("ended", seen, why)
 
     def disk_changed(self, name: str, fate: DiskFate) -> None:
@@ -218,13 +206,11 @@ class Properties(Observer):
         if raft.commit_index > before.commit_index:
             self._committed(node, before)
         for write in effects.persist:
-            for hear in self._wrote:
-                hear(node, write, before)
+            self._tell("wrote", node, write, before)
         if raft.snapshot is not node.disk.snapshot:
             # It was taken or received, and is durable: else the core would not have heard of it.
             node.asked.snapshot = node.disk.snapshot = raft.snapshot
-        for hear in self._stepped:
-            hear(node, before, event, effects)
+        self._tell("stepped", node, before, event, effects)
         if type(event) not in _EVERY_DAY or effects.reads or effects.take_snapshot is not None:
             self._tell("special", node, before, event, effects)
         if raft.configuration is not node.in_force or node.asked.configurations[-1] is not node.newest:
@@ -243,8 +229,7 @@ class Properties(Observer):
 
     def _committed(self, node: ObservedNode, before: Summary) -> None:
         ledger, raft = self.ledger, node.raft
-        for hear in self._commits:
-            hear(node, before)
+        self._tell("committed", node, before)
         if raft.commit_index <= ledger.last_index:
             return
         entries = node.asked.slice(ledger.last_index + 1, raft.commit_index)
@@ -255,9 +240,7 @@ class Properties(Observer):
 
     def _elected(self, node: ObservedNode) -> None:
         raft = node.raft
-        leadership = Leadership(
-            raft.current_term, node.name, node.boot, raft.term_start_index, runs_of(node.asked), self.ledger.now_ns
-        )
+        leadership = Leadership(raft.current_term, node.name, node.boot, raft.term_start_index, runs_of(node.asked))
         self._tell("elected", node, leadership)
         self.ledger.leaderships[raft.current_term] = leadership
 
@@ -268,8 +251,7 @@ class Properties(Observer):
         pending = seen.pending
         while pending and pending[0].sequence <= sequence:
             write = pending.popleft()
-            for hear in self._syncing:
-                hear(seen, write)
+            self._tell("syncing", seen, write)
             seen.synced(write)
 
     def on_sent(self, source: str, to: str, message: Message) -> None:
@@ -286,13 +268,11 @@ class Properties(Observer):
             and message.match_index <= node.vouched_index  # type: ignore[union-attr]
         ):
             return
-        for judge in self._said:
-            judge(node, to, message)
+        self._tell("said", node, to, message)
 
     def on_applied(self, node: SimNode, entries: list[Entry], results: list[Any]) -> None:
         seen = self._nodes[node.name]
-        for hear in self._applied:
-            hear(seen, entries, results)
+        self._tell("applied", seen, entries, results)
         seen.applied = entries[-1].index
 
     # -- resources and clients ----------------------------------------------------------------------
@@ -306,9 +286,7 @@ class Properties(Observer):
             raise
 
     def on_resource(self, call: ResourceCall) -> None:
-        resource = self.world.resources[call.resource]
-        for hear in self._hooks["called"]:
-            hear(call, resource)
+        self._tell("called", call, self.world.resources[call.resource])
 
     def on_restored(self, resource: OutsideResource) -> None:
         self._tell("resource_restored", resource)

@@ -25,7 +25,6 @@ class Reads(Property):
         """By node, boot and request id: the commit index then, whether it is a lease read, and the newest led term."""
         self._invoked: dict[int, int] = {}
         """By request: what was committed when a client sent it."""
-        self.confirmed = 0
         self.heard = 0
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
@@ -39,7 +38,6 @@ class Reads(Property):
             if asked is None:
                 raise self.broken(f"{node} answers read {answer.request_id}, which was not asked for or is answered")
             if type(answer) is ReadReady:
-                self.confirmed += 1
                 if answer.read_index < asked[0]:
                     how = "from its lease" if asked[1] else "confirmed by a quorum"
                     raise self.broken(

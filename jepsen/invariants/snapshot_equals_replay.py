@@ -9,7 +9,7 @@ from ...raft.core.invariants import Summary
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property
-from .reference import Reference, state_hash
+from .reference import state_hash
 
 
 class SnapshotEqualsReplay(Property):
@@ -17,9 +17,8 @@ class SnapshotEqualsReplay(Property):
 
     name = "snapshot equals replay"
 
-    def __init__(self, ledger: Ledger, reference: Reference) -> None:
+    def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._reference = reference
         self._labels: dict[int, Snapshot] = {}
 
     def started(self, node: ObservedNode) -> None:
@@ -51,7 +50,7 @@ class SnapshotEqualsReplay(Property):
             raise self.broken(f"{node} has {snapshot}, but the entry there is {entry}")
 
     def _compare(self, node: ObservedNode, index: int, what: str) -> None:
-        wanted = self._reference.hash_at(index)
+        wanted = self.ledger.reference.hash_at(index)
         held = state_hash(node.node.applier)
         if wanted is not None and held != wanted:
             raise self.broken(

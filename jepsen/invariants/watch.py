@@ -24,10 +24,7 @@ Look = Callable[[ObservedNode, Event, Effects], None]
 
 
 def state_of(raft: SimRaft) -> tuple[object, ...]:
-    """What invariants read of a core, but for what :func:`watched` looks at one by one.
-
-    That function has the same list once more, written out, as a call for it would cost as much as all of it.
-    """
+    """What invariants read of a core, but for what :func:`watched` looks at one by one."""
     entries = raft.log._entries
     return (
         raft.current_term,
@@ -75,29 +72,8 @@ def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
         if (
             node.settled
             and entries
+            and state_of(raft) == node.state
             and (kind is Receive or (kind is Tick and raft.deadline() > raft.now))
-            and (
-                raft.current_term,
-                raft.commit_index,
-                raft.role,
-                raft.write_sequence,
-                raft.durable_sequence,
-                raft.durable_index,
-                raft.apply_reported,
-                raft.leader,
-                raft.voted_for,
-                len(entries),
-                entries[-1],
-                raft.configuration,
-                raft.hard_state_sequence,
-                raft.failed,
-                raft.snapshot,
-                raft.incoming,
-                raft.transfer,
-                raft.uncommitted_bytes,
-                raft.term_start_index,
-            )
-            == node.state
             and effects.proposed is None
             and effects.transfer is None
             and not (effects.reads or effects.chunks or raft.pending_reads or raft.departing)

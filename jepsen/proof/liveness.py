@@ -6,13 +6,13 @@ is done, every member has the whole log, and no configuration is joint.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ..sim.clients import Client
-from ..sim.jobs import Job
 
 if TYPE_CHECKING:
     from ..sim.load import Load
@@ -41,34 +41,27 @@ class Liveness:
         """Raises :class:`Violation` if it does not within the bounds."""
         world = self._world
         began_ns = world.now_ns
-        self._until(lambda: not self._no_leader(), LEADER_WITHIN_NS, self._no_leader)
+        self._until(self._no_leader, LEADER_WITHIN_NS)
         self._load.stop()
-        self._until(lambda: not self._not_yet(), ALIVE_WITHIN_NS, self._not_yet)
-        fresh = Client(world, "fresh")
-        jobs = [
-            fresh_job(fresh if place == 0 else Client(world, f"fresh{place}"), resource)
-            for place, resource in enumerate(world.resources)
-        ]
-        self._until(
-            lambda: all(job.ended_ns for job in jobs), ALIVE_WITHIN_NS, lambda: f"a fresh command stays open: {jobs}"
-        )
+        self._until(self._not_yet)
+        jobs = [Client(world, f"fresh-{name}").submit(f"fresh-{name}", resource=name) for name in world.resources]
+        self._until(lambda: "" if all(job.ended_ns for job in jobs) else f"a fresh command stays open: {jobs}")
         if not all(job.done for job in jobs):
             raise world.violation(f"liveness: a fresh command was not done: {jobs}")
-        self._until(lambda: not self._not_yet(), ALIVE_WITHIN_NS, self._not_yet)
+        self._until(self._not_yet)
         self.alive_ns = world.now_ns - began_ns
         self._stage.operator.reduce_to(self._nodes)
-        self._until(lambda: not self._not_yet(), ALIVE_WITHIN_NS, self._not_yet)
+        self._until(self._not_yet)
         self._stage.retire()
         world.note("alive")
 
-    def _until(self, holds: object, within_ns: int, why_not: object) -> None:
-        assert callable(holds)
-        assert callable(why_not)
+    def _until(self, problem: Callable[[], str], within_ns: int = ALIVE_WITHIN_NS) -> None:
+        """Run until ``problem`` returns an empty string."""
         world = self._world
         end_ns = world.now_ns + within_ns
-        while not holds():
+        while why := problem():
             if world.now_ns >= end_ns:
-                raise world.violation(f"liveness: {why_not()} {within_ns / SECOND:g} s after healing")
+                raise world.violation(f"liveness: {why} {within_ns / SECOND:g} s after healing")
             world.run_for(LOOK_EVERY_NS)
 
     def _no_leader(self) -> str:
@@ -87,10 +80,8 @@ class Liveness:
             return why
         leader = self._world.leader()
         assert leader is not None
-        if not self._load.at_rest:
-            return f"a client still wants something: {[client.job for client in self._load.clients if client.job]}"
-        wanted = [client.job for client in self._stage.others if client.job is not None]
-        if wanted:
+        wanted = [client.job for client in (*self._load.clients, *self._stage.others) if client.job is not None]
+        if wanted or not self._load.at_rest:
             return f"a client still wants something: {wanted}"
         if self._stage.operator.busy:
             return "a change of members is under way"
@@ -134,11 +125,7 @@ class Liveness:
         self._load.start()
         world.run_for(duration_ns)
         self._load.stop()
-        self._until(lambda: not self._not_yet(), ALIVE_WITHIN_NS, self._not_yet)
+        self._until(self._not_yet)
         now = world.leader()
         if now is not leader or leader.raft.current_term != term:
             raise world.violation(f"liveness: {leader.name} lost term {term} although nothing was wrong")
-
-
-def fresh_job(client: Client, resource: str) -> Job:
-    return client.submit(f"fresh-{resource}", resource=resource)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...raft.core.configuration import Change, ChangeKind, Configuration
 from ...raft.core.events import Transition
@@ -25,18 +25,12 @@ MEMBERS_MAX = 7
 VOTERS_MIN = 3
 
 
-class Step:
-    """One change, asked for until the configuration in force is as it wants it, or time is up."""
+class Step(NamedTuple):
+    """A change that is requested until the configuration has ``reached`` it, or time is up."""
 
-    def __init__(
-        self,
-        changes: Sequence[Change],
-        reached: Callable[[Configuration], bool],
-        transition: Transition = Transition.AUTO,
-    ) -> None:
-        self.changes = tuple(changes)
-        self.reached = reached
-        self.transition = transition
+    changes: Sequence[Change]
+    reached: Callable[[Configuration], bool]
+    transition: Transition = Transition.AUTO
 
 
 class Procedure:

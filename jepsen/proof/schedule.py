@@ -36,9 +36,11 @@ class Focus(NamedTuple):
     """The kinds of fault, separated by spaces."""
     settings: Parameters = MappingProxyType({})
     hard_state: str = ""
+    nodes: int = 3
+    """0 leaves it to the seed."""
 
 
-NO_FOCUS = Focus()
+NO_FOCUS = Focus(nodes=0)
 USUAL = Scale()
 SHORT = Scale(quiet_heartbeats=12)
 """For mutants: what shows itself at all does so while faults last or when the cluster must heal."""
@@ -60,13 +62,13 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     hard_state = focus.hard_state or hard_state
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
-    settings = _settings(stream(seed, "settings")) | dict(focus.settings)
+    settings: dict[str, Any] = _settings(stream(seed, "settings")) | dict(focus.settings)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in HARD_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():
             settings["resources"] += f" {needed}"
     faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)
-    return Plan(seed, nodes or drawn, clients, hard_state, settings, safety_ns, quiet_ns, faults)
+    return Plan(seed, nodes or focus.nodes or drawn, clients, hard_state, settings, safety_ns, quiet_ns, faults)
 
 
 def _around(random: Random, mean_ns: int) -> int:

@@ -9,6 +9,7 @@ import pytest
 
 from fencepost.jepsen.invariants import PropertyViolated, all_properties, final_scan, properties_of
 from fencepost.jepsen.invariants.histories import is_list, of_fence, of_log, of_registers, repeated
+from fencepost.jepsen.invariants.reads import Reads
 from fencepost.jepsen.sim.jobs import Fate, Kind
 from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.registers import append, cas
@@ -38,7 +39,7 @@ def test_a_run_with_faults_ends_well() -> None:
         final_scan(world)
         assert len(it.ledger.leaderships) > 1
         assert any(node.raft.snapshot for node in it.ledger.nodes.values())
-        assert it.properties.reads.heard > 2
+        assert it.of(Reads).heard > 2
         assert {job.kind for job in it.properties.jobs} == {Kind.SUBMIT, Kind.PROPOSE, Kind.READ}
 
 

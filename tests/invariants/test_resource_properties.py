@@ -9,15 +9,8 @@ from typing import Any
 import pytest
 
 from fencepost.jepsen.invariants import all_properties
-from fencepost.jepsen.invariants.f1_token_order import TokenOrder
-from fencepost.jepsen.invariants.f2_effect_once import EffectOnce
-from fencepost.jepsen.invariants.f3_effect_committed import EffectCommitted
-from fencepost.jepsen.invariants.f4_outcome_recorded import OutcomeRecorded
-from fencepost.jepsen.invariants.f5_token_elected import TokenElected
-from fencepost.jepsen.invariants.f6_lane_order import LaneOrder
-from fencepost.jepsen.invariants.f7_first_result import FirstResult
-from fencepost.jepsen.invariants.f8_mark_durable import MarkDurable
-from fencepost.jepsen.invariants.f9_stale_means_higher import StaleMeansHigher
+from fencepost.jepsen.invariants.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
+from fencepost.jepsen.invariants.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from fencepost.jepsen.sim.resource import ResourceCall
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.token import FencingToken
@@ -228,7 +221,7 @@ def test_f8_the_mark_is_durable() -> None:
         it.world.resources["ledger"].restart()
         it.submit("after a restart")
         own.finished()
-        with it.breaks(MarkDurable, "after call .* resource ledger has 1.1 stored, and in call .* it has let 1.9 in"):
+        with it.breaks(MarkDurable, "after call .* resource ledger has 1.1 stored, and in call .* it accepted 1.9"):
             it.tell(MarkDurable, it.call()._replace(token=HIGHER))
         own.resource_restored(it.world.resources["ledger"])
         store.fences.clear()
@@ -241,7 +234,7 @@ def test_f9_stale_only_where_a_higher_token_was_let_in() -> None:
         refused = it.call()._replace(decision="STALE_LEADER", token=LOWER)
         it.tell(StaleMeansHigher, refused)
         it.tell(StaleMeansHigher, refused._replace(decision="UNAVAILABLE", token=HIGHER))
-        with it.breaks(StaleMeansHigher, "was refused as STALE_LEADER, and the highest let in before is 1.1"):
+        with it.breaks(StaleMeansHigher, "was refused as STALE_LEADER, and the highest accepted before is 1.1"):
             it.tell(StaleMeansHigher, refused._replace(token=HIGHER))
         duplicate = refused._replace(decision="DUPLICATE_GENERATION", token=it.call().token)
         it.tell(StaleMeansHigher, duplicate._replace(holder="another"))
@@ -250,7 +243,7 @@ def test_f9_stale_only_where_a_higher_token_was_let_in() -> None:
         with it.breaks(StaleMeansHigher, "by a keyed resource"):
             it.tell(StaleMeansHigher, refused._replace(resource="keyed"))
         it.of(StaleMeansHigher)._highest.clear()
-        with it.breaks(StaleMeansHigher, "and no token was let in before"):
+        with it.breaks(StaleMeansHigher, "and no token was accepted before"):
             it.tell(StaleMeansHigher, refused)
 
 
@@ -272,7 +265,7 @@ def with_a_past() -> Iterator[Scene]:
 
 
 def test_resources_may_have_a_past() -> None:
-    """What stands in a resource when the world begins was let in and done before."""
+    """What stands in a resource when the world begins was accepted and done before."""
     with with_a_past() as it:
         calls = it.world.resources["ledger"].calls
         assert calls[0].decision == "STALE_LEADER"

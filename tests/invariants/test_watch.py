@@ -115,8 +115,10 @@ def test_what_a_leader_sends() -> None:
         for other in (answer(it), Send("n9", PreVote(2, 1, 1, 1), 0)):
             assert out.step(Tick(0), Effects(sends=[other]))
         it.leader.raft.quorum_contact -= it.world.options.election_timeout
-        assert not out.step(Tick(0), Effects())
-        assert out.step(Tick(0), Effects(sends=[heartbeat(it)]))
+        assert out.step(Tick(0), Effects())  # The deadline has passed and the tick did nothing.
+        received = Receive(0, "n9", heartbeat(it).message)
+        assert not out.step(received, Effects())
+        assert out.step(received, Effects(sends=[heartbeat(it)]))
 
 
 def test_what_a_follower_answers() -> None:
@@ -242,7 +244,7 @@ def test_a_write_counts_as_durable_when_it_is_synced_and_not_before() -> None:
 def test_messages_that_say_no_more_than_judged_ones_are_not_judged_again() -> None:
     with scene() as it:
         judged: Counter[str] = Counter()
-        it.properties._said.append(lambda node, to, message: judged.update([type(message).__name__]))
+        it.properties._hooks["said"].append(lambda node, to, message: judged.update([type(message).__name__]))
         it.world.run_for(20 * SECOND)
         assert judged["AppendEntriesResponse"] == 0
         assert 10 < judged["AppendEntries"] < 80, "each second the contact of a quorum is counted anew"

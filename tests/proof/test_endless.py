@@ -9,7 +9,7 @@ from fencepost.jepsen.sim.agenda import Endless
 
 
 def test_a_run_fails_by_its_count_of_events():
-    plan = plan_of(1, SHORT)
+    plan = plan_of(1, SHORT)._replace(faults=(), safety_ns=0, quiet_ns=0)
     events = run_plan(plan)[0].events
     assert run_plan(plan, events_max=events)[0].failure is None
     assert run_plan(plan, events_max=events // 2)[0].failure.about == "it does not end"

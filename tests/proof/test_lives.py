@@ -80,7 +80,7 @@ def test_leaving_a_fault_out_leaves_the_rest_as_it_was() -> None:
     """Until it would have happened, a run without it is the same run."""
     plan = plan_of(5, BRIEF)
     late = plan.faults[-1].at_ns
-    _, whole = run_plan(plan._replace(safety_ns=late - 1, quiet_ns=0, faults=plan.faults[:-1]))
+    _, whole = run_plan(plan._replace(safety_ns=late - 1, quiet_ns=0))
     _, without = run_plan(plan.keeping(range(len(plan.faults) - 1))._replace(safety_ns=late - 1, quiet_ns=0))
     assert whole.world.trace.digest() == without.world.trace.digest()
 

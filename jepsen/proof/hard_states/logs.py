@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+
 from .past import Disk, Log, Past, hard_state
 
 # The logs of figure 7 of the Raft paper, as terms: the leader of term 8 and the followers (a) to (f).
@@ -19,13 +21,8 @@ _FIGURE_7 = {
 def _log_of(terms: tuple[int, ...]) -> Log:
     """A log with these terms; the first entry of each term is its no-op."""
     log = Log()
-    before = 0
-    for term in terms:
-        if term == before:
-            log.plain(term, 1)
-        else:
-            log.no_op(term)
-        before = term
+    for term, run in groupby(terms):
+        log = log.extended(term, len(list(run)) - 1)
     return log
 
 
@@ -79,11 +76,8 @@ for _letter in "abcdef":
 def no_op_uncommitted(past: Past) -> None:
     """A leader was elected, and only its own disk has its no-op."""
     first, *others = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 4)
-    ahead = log.copy()
-    ahead.no_op(2)
+    log = Log().extended(1, 4)
+    ahead = log.extended(2, 0)
     past.lead(2, first)
     past.disks[first] = Disk(ahead, 2, first, commit_index=4)
     for name in others:
@@ -98,11 +92,8 @@ def figure_8(past: Past) -> None:
     first led term 4 and sent its old entry to a majority, as in (c) of the figure.
     """
     *majority, last = past.names
-    log = Log()
-    log.no_op(1)
-    old, new = log.copy(), log.copy()
-    old.no_op(2)
-    new.no_op(3)
+    log = Log().extended(1, 0)
+    old, new = log.extended(2, 0), log.extended(3, 0)
     leader = majority[0]
     past.lead(4, leader)
     holders = majority[: len(past.names) // 2 + 1]
@@ -119,12 +110,8 @@ def figure_8(past: Past) -> None:
 def high_term_isolated(past: Past) -> None:
     """A node was alone for long without pre-vote, and its term has climbed while its log stood still."""
     *others, alone = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 3)
-    ahead = log.copy()
-    ahead.no_op(2)
-    ahead.plain(2, 5)
+    log = Log().extended(1, 3)
+    ahead = log.extended(2, 5)
     for name in others:
         past.disks[name] = Disk(ahead, 2, others[0], commit_index=ahead.last_index)
     past.disks[alone] = Disk(log, 40 + past.random.randint(0, 50), alone, commit_index=2)
@@ -133,9 +120,7 @@ def high_term_isolated(past: Past) -> None:
 @hard_state("vote-newer-than-log")
 def vote_newer_than_log(past: Past) -> None:
     """Votes were given in a term of which nobody has an entry, and they do not agree."""
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 6)
+    log = Log().extended(1, 6)
     for place, name in enumerate(past.names):
         # Each for itself or for the first: no majority has come together.
         voted_for = past.names[0] if place < len(past.names) // 2 else name
@@ -146,13 +131,9 @@ def vote_newer_than_log(past: Past) -> None:
 def long_old_suffix(past: Past) -> None:
     """A former leader has a long log of entries that nobody else has; the others have committed fewer, and newer."""
     *others, alone = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 2)
-    long, short = log.copy(), log.copy()
-    long.plain(1, past.random.randint(5, 12))
-    short.no_op(2)
-    short.plain(2, past.random.randint(1, 3))
+    log = Log().extended(1, 2)
+    long = log.extended(1, past.random.randint(5, 12))
+    short = log.extended(2, past.random.randint(1, 3))
     past.lead(1, alone)
     past.lead(2, others[0])
     past.disks[alone] = Disk(long, 1, alone, commit_index=3)

@@ -17,9 +17,7 @@ def _joint(past: Past) -> Configuration:
 def joint_uncommitted(past: Past) -> None:
     """A joint configuration is in the leader's log and nowhere else."""
     first, *others = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 3)
+    log = Log().extended(1, 3)
     ahead = log.copy()
     ahead.configuration(1, _joint(past))
     past.lead(1, first)
@@ -31,9 +29,7 @@ def joint_uncommitted(past: Past) -> None:
 @hard_state("joint-committed")
 def joint_committed(past: Past) -> None:
     """A joint configuration is committed, and its leader has ended before it could leave it (S24)."""
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 3)
+    log = Log().extended(1, 3)
     index = log.configuration(1, _joint(past))
     past.lead(1, past.names[0])
     for name in past.names:
@@ -44,14 +40,10 @@ def joint_committed(past: Past) -> None:
 def configuration_on_minority(past: Past) -> None:
     """A node has a configuration that nobody else knows, and the others have gone on without it (S25)."""
     first, *others = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 2)
+    log = Log().extended(1, 2)
     left = log.copy()
     left.configuration(1, Configuration(tuple(sorted(past.names[:-1]))))
-    went_on = log.copy()
-    went_on.no_op(2)
-    went_on.plain(2, 3)
+    went_on = log.extended(2, 3)
     past.lead(1, first)
     past.lead(2, others[0])
     past.disks[first] = Disk(left, 1, first, commit_index=3)

@@ -13,7 +13,7 @@ from ....raft.core.events import Persist
 from ....raft.core.options import MILLISECOND, SECOND
 from ....raft.core.token import FencingToken
 from ....raft.node.apply.machines import Applier
-from ....raft.outbox.codec import Activation, Command, Dispatch, OutboxEntry, Outcome, encode
+from ....raft.outbox.codec import Activation, OutboxEntry, encode
 from ....raft.outbox.machine import OutboxMachine
 from ....storage.identity import DataDirectory
 from ....storage.log_store import FileLogStore
@@ -52,10 +52,14 @@ class Log:
     def no_op(self, term: int) -> int:
         return self.add(term, EntryKind.NO_OP)
 
-    def plain(self, term: int, count: int) -> None:
-        """Entries of the plain log, told apart by place and term."""
+    def extended(self, term: int, count: int) -> Log:
+        """A copy with ``count`` more plain entries, after a no-op if the term is new."""
+        log = self.copy()
+        if not log.entries or log.entries[-1].term != term:
+            log.no_op(term)
         for _ in range(count):
-            self.add(term, EntryKind.EMBEDDED, b"past-%d-%d" % (term, self.last_index + 1))
+            log.add(term, EntryKind.EMBEDDED, b"past-%d-%d" % (term, log.last_index + 1))
+        return log
 
     def outbox(self, term: int, entry: OutboxEntry) -> int:
         return self.add(term, EntryKind.OUTBOX, encode(entry))
@@ -209,6 +213,3 @@ def begin(world: World, name: str, random: Random) -> None:
     past = Past(world, random)
     HARD_STATES[name].build(past)
     past.write()
-
-
-__all__ = ["HARD_STATES", "Command", "Disk", "Dispatch", "HardState", "Log", "Outcome", "Past", "begin", "hard_state"]

@@ -9,14 +9,9 @@ from .past import Disk, Log, Past, hard_state
 def snapshot_conflicting_suffix(past: Past) -> None:
     """The others have compacted past the place where a follower's log conflicts with theirs (S15)."""
     *others, behind = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 2)
-    conflicting = log.copy()
-    conflicting.plain(1, past.random.randint(1, 14))
-    good = log.copy()
-    good.no_op(2)
-    good.plain(2, 9)
+    log = Log().extended(1, 2)
+    conflicting = log.extended(1, past.random.randint(1, 14))
+    good = log.extended(2, 9)
     past.lead(1, behind)
     past.lead(2, others[0])
     for name in others:
@@ -35,9 +30,7 @@ def snapshot_conflicting_suffix(past: Past) -> None:
 def behind_compacted_log(past: Past) -> None:
     """A follower was away while the others took snapshots and let their logs go."""
     *others, behind = past.names
-    log = Log()
-    log.no_op(1)
-    log.plain(1, 40)
+    log = Log().extended(1, 40)
     past.lead(1, others[0])
     for name in others:
         past.disks[name] = Disk(log, 1, others[0], commit_index=41, snapshot_at=38, begins_behind=38)

@@ -8,10 +8,8 @@ from typing import Any
 from ...invariants.activation_barrier import ActivationBarrier
 from ...invariants.committed_by_quorum import CommittedByQuorum
 from ...invariants.core import Core
-from ...invariants.f2_effect_once import EffectOnce
-from ...invariants.f6_lane_order import LaneOrder
-from ...invariants.f8_mark_durable import MarkDurable
-from ...invariants.f9_stale_means_higher import StaleMeansHigher
+from ...invariants.effects import EffectOnce, LaneOrder
+from ...invariants.fence import MarkDurable, StaleMeansHigher
 from ...invariants.leader_completeness import LeaderCompleteness
 from ...invariants.log_matching import LogMatching
 from ...invariants.property import Property

@@ -10,19 +10,24 @@ _REPEATS = Focus("resource.answers-lost", {"resources": "ledger", "think_ms": 10
 _CANCELS = Focus("resource.slow resource.answers-lost", {"resources": "keyed", "wishes": 1, "think_ms": 100})
 _DIVERGED = Focus("network.long-tail", {"snapshot_entries": 0, "window_entries": 2}, "long-old-suffix")
 _FAILED_SYNCS = Focus("disk.sync-fails disk.power-cut", {"snapshot_entries": 0, "segment_kib": 256})
+_SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout_ms": 1500, "stall_bound_ms": 1000}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
 
 RARE = {
-    "votes in a joint configuration are counted among the new voters only": Focus(hard_state="joint-committed"),
+    "votes in a joint configuration are counted among the new voters only": Focus(
+        "network.partition", {"delay_spread_us": 700, "sync_spread_us": 100_000}, "joint-committed", nodes=5
+    ),
     "a candidate's log is not compared": _DIVERGED,
     "logs are compared by length before term": _DIVERGED,
     "the previous entry's term is not compared": _DIVERGED,
-    "members are changed before the leader has committed in its term": Focus("membership.at-election"),
+    "members are changed before the leader has committed in its term": Focus("membership.at-election", _SLOW_DISKS),
     "members are changed while another change is not committed": Focus("membership.add", _SLOW_LINKS),
     "new voters need not have caught up nor be there": Focus("membership.absent"),
     "a received snapshot keeps a log that conflicts with it": Focus(hard_state="snapshot-conflicting-suffix"),
     "a late refusal is taken for a loss": Focus("network.reordering network.duplication", {"in_flight_max": 64}),
-    "a snapshot is taken on the way to its index": Focus("process.kill", {"snapshot_entries": 8, "window_entries": 2}),
+    "a snapshot is taken on the way to its index": Focus(
+        "process.kill", {"snapshot_entries": 4, "window_entries": 2}, "high-term-isolated"
+    ),
     "reads are not confirmed by a quorum": Focus("clients.read-at-old-leader"),
     "reads are answered before the leader has committed in its term": Focus("clients.read-at-election", _SLOW_LINKS),
     "a failed sync is taken for done": _FAILED_SYNCS,
@@ -33,14 +38,18 @@ RARE = {
     "a command that is known is taken in once more": Focus("clients.same-id", _SLOW_LINKS),
     "a naked effect that was under way is begun anew": _KILLED,
     "what is under way is cancelled for certain": _CANCELS,
-    "what may have been applied is cancelled for certain": _CANCELS,
+    "what may have been applied is cancelled for certain": Focus(
+        "resource.down process.step-down clients.burst", {"resources": "ledger", "wishes": 1}
+    ),
     "authority is never revoked": Focus("process.block-effects process.step-down"),
-    "an effect that needs a committed dispatch does not wait for it": Focus("process.kill-in-effect", _KILLED.settings),
+    "an effect that needs a committed dispatch does not wait for it": _KILLED,
     "a failed head goes behind its lane": Focus("clients.burst", {"failing": 0.3}),
-    "a head in doubt is passed by": Focus("resource.answers-lost clients.burst", {"resources": "naked", "wishes": 1}),
+    "a head in doubt is passed by": Focus("resource.zombie", _KILLED.settings),
     "no answer of a naked resource is taken for a failure that may be repeated": _LOST_ANSWERS,
     "a deadline is looked at by nobody": Focus("resource.down", {"wishes": 1, "think_ms": 100}),
-    "whoever waits hears that another's entry was committed as his own": Focus("network.long-tail"),
+    "whoever waits hears that another's entry was committed as his own": Focus(
+        "network.long-tail", {"snapshot_entries": 0, "election_timeout_ms": 2400}
+    ),
     "an operation that is known is carried out once more": _REPEATS,
     "a resource forgets what it has accepted": _REPEATS,
 }

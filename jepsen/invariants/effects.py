@@ -1,0 +1,252 @@
+"""The properties of effects, checked on each resource's own record of calls."""
+
+from __future__ import annotations
+
+import hashlib
+
+from ...raft.core.entry import EntryKind
+from ...raft.effects.policy import OnDead
+from ...raft.outbox.codec import Redrive, decode, digest
+from ...raft.outbox.operation import TERMINAL, Operation, OperationState
+from ...raft.ports import AttemptStatus, Guarantee
+from ..sim.resource import AttemptRecord, OutsideResource, ResourceCall
+from .calls import effects_of, text
+from .ledger import Ledger
+from .property import Property
+
+
+class EffectOnce(Property):
+    """An operation takes effect at most once. At a naked resource no attempt runs twice, or after a success."""
+
+    name = "F2 effect once"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._effects: dict[tuple[str, str], int] = {}
+        """By resource and operation id: the call in which it took effect."""
+        self._attempts: dict[tuple[str, str, int], int] = {}
+        """Of naked resources, by attempt: the call that carried it out."""
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in effects_of(call):
+            before = self._effects.setdefault((call.resource, attempt.operation_id), call.number)
+            if before != call.number:
+                raise self.broken(
+                    f"{attempt.operation_id!r} (index {attempt.index}, attempt {attempt.number}) took effect in "
+                    f"{text(call)}, and before in call {before}"
+                )
+        if resource.spec.guarantee is Guarantee.NAKED:
+            for attempt in call.attempts:
+                self._check_naked(call, attempt)
+
+    def _check_naked(self, call: ResourceCall, attempt: AttemptRecord) -> None:
+        outcome = attempt.outcome
+        if outcome is None or outcome.status == AttemptStatus.NOT_ATTEMPTED:
+            return
+        name = (call.resource, attempt.operation_id, attempt.number)
+        before = self._attempts.setdefault(name, call.number)
+        if before != call.number:
+            raise self.broken(
+                f"attempt {attempt.number} of {attempt.operation_id!r} (index {attempt.index}) was carried out in "
+                f"{text(call)}, and before in call {before}"
+            )
+        earlier = self._effects.get((call.resource, attempt.operation_id))
+        if earlier is not None and earlier != call.number:
+            raise self.broken(
+                f"attempt {attempt.number} of {attempt.operation_id!r} (index {attempt.index}) reached a naked "
+                f"resource in {text(call)}, and call {earlier} had applied it"
+            )
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        """What it had done since the backup is undone, and it knows nothing of it."""
+        left = {done.operation_id: None for done in resource.store.operations if done.resource == resource.name}
+        for name in [name for name in self._effects if name[0] == resource.name and name[1] not in left]:
+            del self._effects[name]
+        for operation_id in left:
+            self._effects.setdefault((resource.name, operation_id), 0)
+
+
+class EffectCommitted(Property):
+    """Every effect matches the index and bytes of a committed command."""
+
+    name = "F3 effect committed"
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in effects_of(call):
+            self._check(call, attempt)
+
+    def _check(self, call: ResourceCall, attempt: AttemptRecord) -> None:
+        index = self._submitted_at(attempt.index)
+        what = f"{attempt.operation_id!r} took effect in {text(call)} as the command at index {index}"
+        if index <= max(self.ledger.base, self.ledger.reference.start_index):
+            self._check_older(what, call, attempt)
+            return
+        command = self.ledger.commands.get(index)
+        if command is None:
+            raise self.broken(f"{what}, and committed there is {self.ledger.entry(index)}")
+        if self.ledger.first_index[command.operation_id] != index:
+            raise self.broken(f"{what}, which repeats the one at {self.ledger.first_index[command.operation_id]}")
+        sent = (attempt.operation_id, call.resource, attempt.lane, attempt.digest, attempt.payload_digest)
+        known = (
+            command.operation_id, command.resource, command.lane, digest(command), _payload_digest(command.payload),
+        )  # fmt: skip
+        if sent != known:
+            raise self.broken(f"{what}, with {sent}; committed there is {known}")
+
+    def _submitted_at(self, place: int) -> int:
+        """An operation's place is where it was submitted, or redriven last."""
+        entry = self.ledger.entry(place)
+        redrive = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
+        return self.ledger.first_index.get(redrive.operation_id, 0) if isinstance(redrive, Redrive) else place
+
+    def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
+        """From before the log that is known: the state that it has left knows it."""
+        operation = self.ledger.reference.at_end().machine.operations.get(attempt.operation_id)
+        if (
+            operation is None
+            or operation.place < attempt.index
+            or (operation.resource, operation.lane) != (call.resource, attempt.lane)
+            or (operation.digest, _payload_digest(operation.payload)) != (attempt.digest, attempt.payload_digest)
+        ):
+            raise self.broken(f"{what}, and the state holds {operation}")
+
+
+def _payload_digest(payload: bytes) -> bytes:
+    """As a resource records what has arrived."""
+    return hashlib.blake2b(payload, digest_size=8).digest()
+
+
+_ENDED = (*TERMINAL, OperationState.IN_DOUBT)
+"""What stands in a lane behind one in doubt waits until a person has looked: that is on record, too."""
+
+
+def _in_its_lane(operation: Operation) -> tuple[bool, int]:
+    """Dead letters first: where one blocks its lane it does so wherever it stands."""
+    return operation.state is not OperationState.DEAD, operation.place
+
+
+class OutcomeRecorded(Property):
+    """In the end every command took effect once, or has a recorded outcome that its guarantee allows."""
+
+    name = "F4 outcome recorded"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._effects: dict[tuple[str, str], int] = {}
+        """By resource and operation id: how often it took effect, those undone by a restore included."""
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in effects_of(call):
+            name = (call.resource, attempt.operation_id)
+            self._effects[name] = self._effects.get(name, 0) + 1
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        if not resource.calls:  # What it had done when the world began.
+            for done in resource.store.operations:
+                self._effects.setdefault((resource.name, done.operation_id), 1)
+
+    def finished(self) -> None:
+        resources = self.ledger.world.resources
+        standing: dict[tuple[str, str], None] = {}
+        operations = sorted(self.ledger.reference.at_end().machine.operations.values(), key=_in_its_lane)
+        for operation in operations:
+            resource, lane = resources.get(operation.resource), (operation.resource, operation.lane)
+            if resource is None or operation.effect not in resource.inner.effects:
+                continue  # Nobody can carry it out, and that is no secret (``waiting_reason``).
+            blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is OperationState.DEAD
+            if operation.lane and (operation.state is OperationState.IN_DOUBT or blocks):
+                standing[lane] = None
+            if operation.state in _ENDED or lane not in standing:
+                self._check(operation, resource)
+
+    def _check(self, operation: Operation, resource: OutsideResource) -> None:
+        count = self._effects.get((resource.name, operation.operation_id), 0)
+        restored = any(what.startswith("restored") for _, what in resource.events)
+        state, guarantee = operation.state, resource.spec.guarantee
+        at = f"at {guarantee.value} resource {resource.name}"
+        what = (
+            f"{operation.operation_id!r} (index {operation.index}, term {operation.term}) {at} is {state.value} after "
+            f"{operation.attempt} attempts and took effect {count} times"
+        )
+        if state is OperationState.SUCCEEDED:
+            if not count or (count > 1 and not restored):
+                raise self.broken(what)
+        elif state not in _ENDED:
+            raise self.broken(f"{what}: it has no end")
+        elif not operation.error and not operation.history[-1].note:
+            raise self.broken(f"{what}, and no reason is on record")
+        elif state is OperationState.IN_DOUBT and guarantee is Guarantee.FENCED and not operation.deadline_ns:
+            raise self.broken(f"{what}: a fenced resource leaves nothing in doubt but what may not be repeated")
+        elif state is OperationState.DEAD and guarantee is Guarantee.FENCED and count and not restored:
+            raise self.broken(f"{what}: a dead letter was certainly not applied")
+        elif state is OperationState.CANCELLED and count and not restored:
+            raise self.broken(f"{what}: it was cancelled for certain")
+        elif state is OperationState.FAILED and count and not restored:
+            raise self.broken(f"{what}: it was refused for certain ({operation.error})")
+
+
+class LaneOrder(Property):
+    """The effects of a lane follow log order, whatever the guarantee."""
+
+    name = "F6 lane order"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._last: dict[tuple[str, str], tuple[int, str, int]] = {}
+        """By resource and lane: index and id of the last one that took effect, and the call."""
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in effects_of(call):
+            if not attempt.lane:
+                continue
+            lane = (call.resource, attempt.lane)
+            last = self._last.get(lane)
+            if last is not None and attempt.index <= last[0]:
+                raise self.broken(
+                    f"{attempt.operation_id!r} of lane {attempt.lane!r}, index {attempt.index}, took effect in "
+                    f"{text(call)} after {last[1]!r}, index {last[0]}, in call {last[2]}"
+                )
+            self._last[lane] = (attempt.index, attempt.operation_id, call.number)
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        for lane in [lane for lane in self._last if lane[0] == resource.name]:
+            del self._last[lane]
+        for done in resource.store.operations:
+            if done.resource == resource.name and done.lane:
+                self._last[resource.name, done.lane] = (done.log_index, done.operation_id, 0)
+
+
+class FirstResult(Property):
+    """A repeat gets the first result, and only an operation that was applied counts as a repeat."""
+
+    name = "F7 first result"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._results: dict[tuple[str, str], tuple[bytes, int]] = {}
+        """By resource and operation id: its first result, and the call that gave it."""
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in call.attempts:
+            outcome = attempt.outcome
+            if outcome is None or outcome.status != AttemptStatus.SUCCEEDED:
+                continue
+            name = (call.resource, attempt.operation_id)
+            if not outcome.replayed:
+                self._results.setdefault(name, (outcome.result, call.number))
+                continue
+            first = self._results.get(name)
+            if first is None:
+                raise self.broken(f"{attempt.operation_id!r} is no repetition, and is answered as one in {text(call)}")
+            if first[0] != outcome.result:
+                raise self.broken(
+                    f"{attempt.operation_id!r} is answered with {outcome.result!r} in {text(call)}, and its first "
+                    f"result was {first[0]!r}, in call {first[1]}"
+                )
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        for name in [name for name in self._results if name[0] == resource.name]:
+            del self._results[name]
+        for done in resource.store.operations:
+            if done.resource == resource.name:
+                self._results.setdefault((resource.name, done.operation_id), (done.result, 0))
