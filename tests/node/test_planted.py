@@ -475,7 +475,14 @@ FAULTS = [
 ]
 
 
+@pytest.mark.endure
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 def test_a_planted_fault_is_seen(fault: Fault) -> None:
     with planted(fault.function, fault.line, fault.fault), pytest.raises(AssertionError):
         fault.sees()
+
+
+def test_every_fault_still_matches_the_source() -> None:
+    for fault in FAULTS:
+        with planted(fault.function, fault.line, fault.fault):
+            pass
