@@ -12,12 +12,10 @@ from threading import Thread
 
 import pytest
 
-from fencepost.jepsen.cores.disk import Disk as CoreDisk
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import NotFound, StorageCorrupt, StorageError
-from fencepost.raft.core.events import Persist
 from fencepost.raft.core.log import OlderEntries
 from fencepost.storage import entry_reader
 from fencepost.storage.disk import Disk
@@ -66,35 +64,6 @@ class FileSubject:
         self.log = self._open()
 
 
-class FakeSubject:
-    """The disk of the simulated cores."""
-
-    def __init__(self) -> None:
-        self._disk = CoreDisk()
-        self._sequence = 0
-
-    def write(
-        self,
-        entries: list[Entry],
-        *,
-        truncate_from: int = 0,
-        commit_index: int = 0,
-        reset_to: int = 0,
-        compact: int = 0,
-    ) -> None:
-        self._sequence += 1
-        reset = label(reset_to) if reset_to else None
-        self._disk.ask(Persist(self._sequence, None, truncate_from, entries, commit_index, reset, compact))
-        self._disk.complete()
-        self._disk.compact()
-
-    def read(self, start: int, end: int, bytes_max: int) -> list[Entry]:
-        return self._disk.read(start, end, bytes_max)
-
-    def reopen(self) -> None:
-        pass
-
-
 each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 
 
@@ -114,11 +83,6 @@ def test_on_a_real_folder(check: Check, tmp_path: Path) -> None:
 @each_check
 def test_on_the_faulty_disk(check: Check) -> None:
     check(FileSubject(SimDisk()))
-
-
-@each_check
-def test_on_the_simulated_disk_of_a_core(check: Check) -> None:
-    check(FakeSubject())
 
 
 def forgets_truncations(monkeypatch: pytest.MonkeyPatch) -> None:

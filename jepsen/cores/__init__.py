@@ -1,1 +1,0 @@
-"""Deterministic simulation: the same seed gives the same run, step for step."""
