@@ -41,7 +41,7 @@ class LogStore(Protocol):
     ``append`` queues a write and returns at once. Writes become durable strictly in order. After
     the sync that covers write ``n`` the store calls ``on_durable(n)`` **on its own thread**; one
     call may cover many writes. The first failed write or sync is latched: ``on_failure`` is called
-    once, nothing queued then or later ever completes (scenario S12).
+    once, nothing queued then or later ever completes.
     """
 
     def start(self, on_durable: Callable[[int], None], on_failure: Callable[[StorageError], None]) -> None: ...
@@ -70,7 +70,7 @@ class SnapshotStore(Protocol):
 
     def write(self, label: Snapshot, chunks: Iterable[bytes]) -> Snapshot:
         """Write, checksum and publish a snapshot; the label with size and checksum. Durable when it
-        returns: data sync, rename, directory sync (S14). Older ones may be deleted then, but at least the
+        returns: data sync, rename, directory sync. Older ones may be deleted then, but at least the
         newest two are kept and can be read: a leader goes on sending the one before (``core.snapshot``)."""
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
@@ -194,7 +194,7 @@ class Machine(Protocol):
 
     def snapshot(self) -> Iterable[bytes]:
         """The state as it is now. What is captured no longer changes; the chunks may be drawn later and
-        on another thread, while the machine goes on (S19)."""
+        on another thread, while the machine goes on."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the whole state. Raising leaves the old one as it was and stops the node."""
@@ -315,14 +315,12 @@ class Resource(Protocol):
 
     @property
     def dedupes_by_place(self) -> bool:
-        """Whether it does not keep for ever by its id what it has applied, so that an old operation is told from a new
-        one by its place alone (docs/guarantees.md). A command that is redriven has a new
-        place: whether it was applied at the old one must be known before."""
+        """Whether it drops old records and then recognises old operations only by log position. A redriven command
+        gets a new position, so its earlier outcome must be known first."""
 
     @property
     def refusal_tells(self) -> bool:
-        """Whether it looks first whether an operation was applied, so that a refusal says of every earlier attempt that
-        it was not. A handler may refuse without a look, and an API at its door."""
+        """Whether it deduplicates before refusing, so that a refusal proves that no earlier attempt was applied."""
 
     @property
     def guarantee(self) -> Guarantee:
@@ -354,9 +352,8 @@ class QueryableResource(Resource, Protocol):
 
     @property
     def absence_is_final(self) -> bool:
-        """Whether NOT_APPLIED, said behind a claim, stays true of every attempt made under a lower token. Without that
-        it only says that nothing has arrived so far: what was sent may still be on its way, and nobody may conclude
-        from it that the operation can be repeated or given up."""
+        """Whether NOT_APPLIED after a claim stays true for all attempts under lower tokens. Otherwise one may still
+        arrive, and the operation must not be repeated or abandoned on that answer."""
 
     async def query(self, attempt: Attempt) -> Answered:
         """Whether the operation of ``attempt``, which is its last one, was applied by any attempt. Does nothing but
@@ -371,11 +368,12 @@ class PrunableResource(Resource, Protocol):
     run on the effects loop, like those of :class:`Resource`."""
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        """Give up what it keeps of operations of this incarnation whose place is below index ``below``: the cluster has
-        forgotten them, and none is ever attempted again. Looks at ``limit`` of them at most, and returns whether there
-        may be more. In one atomic step behind the fence; to be repeated after any failure.
+        """Delete the records of this incarnation's operations below index ``below``, which the cluster has
+        forgotten. Examines at most ``limit`` and returns whether there may be more. Atomic, fenced and safe to
+        repeat.
 
-        Raises what ``execute`` raises."""
+        Raises what ``execute`` raises.
+        """
 
 
 @runtime_checkable
@@ -398,7 +396,7 @@ class FenceMode(StrEnum):
     """How a resource treats other programs' writes, which carry no token. Tokens are checked in every mode."""
 
     OFF = "off"
-    """Nobody looks for writes without a token."""
+    """They are not tracked."""
     OBSERVE = "observe"
     """They are applied and counted."""
     ENFORCE = "enforce"
@@ -416,14 +414,14 @@ class ModeReport(NamedTuple):
     since_ns: int
     """When it came into this mode."""
     observed_ns: int
-    """When anybody began to look."""
+    """When observation began."""
     unfenced: int
     """Rows, statements or requests that were applied without a token: which of them, the kind says."""
     would_reject: int
     """Of what was applied, what ``enforce`` would have refused."""
     last_unfenced_ns: int
     guarded: list[str]
-    """The tables, or the like, that are looked at."""
+    """The tables, or their equivalent, that are tracked."""
     unguarded: list[str]
     """Those that effects write to, and that cannot be."""
 

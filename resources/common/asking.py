@@ -17,7 +17,7 @@ FIRST_INCARNATION = 1
 def still_holds(
     resource: str, stored: StoredFence | None, cluster: str, claimed: FencingToken | None, holder: str
 ) -> bool:
-    """Whether the fence stands where this process has put it; False if this process has claimed nothing there.
+    """Whether the fence still has this process's token; False if it has not claimed.
 
     Raises :class:`FenceError` where somebody else has raised it since, and :class:`ResourceUnavailable` where it was
     put back.
@@ -32,8 +32,7 @@ def still_holds(
 def answer(
     attempt: Attempt, known: Known | None, claimed: FencingToken, forgotten: tuple[int, int] = NOTHING_FORGOTTEN
 ) -> Answered:
-    """``known`` is what the ledger holds under the operation's id, and ``forgotten`` the place (incarnation, index) up
-    to where it may hold nothing any more of what was applied."""
+    """``known`` is the ledger's record of the operation. Records up to ``forgotten`` may have been dropped."""
     if known is not None and known.digest == attempt.digest:
         return Answered(Found.APPLIED, known.result)
     if known is not None or forgotten == NOTHING_FORGOTTEN:

@@ -1,4 +1,4 @@
-"""Reads a ledger and says what in it must not be. Knows nothing of the code that wrote it."""
+"""Reads a ledger and reports violations, independently of the code that wrote it."""
 
 from __future__ import annotations
 
@@ -57,12 +57,12 @@ def _with_token(row: Any, column: int) -> list[Any]:
 
 
 def check_ledger(ledger: Ledger) -> list[str]:
-    """What violates the promise of a fenced resource, one sentence each; empty if nothing does.
+    """One sentence for each violation of a fenced resource's guarantees:
 
     - Once a token was accepted, no lower one is (docs/guarantees.md).
     - No two holders share a token.
     - An operation id is accepted once (docs/guarantees.md).
-    - The operations of a lane are accepted in log order (S52).
+    - The operations of a lane are accepted in log order.
     """
     return [
         *_single_acceptance(ledger.operations),

@@ -1,7 +1,7 @@
-"""A ledger that is small enough to be written anew with every batch: for stores that replace a whole document.
+"""A ledger small enough to rewrite with every batch, for stores that replace a whole document.
 
-It keeps the fence, the latest operations with their first results, and how far each lane has come. What it no
-longer holds it does not take for new: below the ``floor`` it answers that it cannot tell.
+It keeps the fence, the latest operations with their results, and each lane's position. An operation at or below
+the ``floor`` is reported as in doubt, never treated as new.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Apply = Callable[[Attempt], AttemptOutcome]
 
 
 class Record(NamedTuple):
-    """One operation that was applied. Numbers that may exceed 2^53 are texts, for readers that know only doubles."""
+    """An applied operation. Numbers that may exceed 2^53 are strings, for readers that have only doubles."""
 
     accepted: int
     operation_id: str
@@ -183,7 +183,7 @@ class BoundedLedger:
         self.changed = True
 
     def _forget(self) -> None:
-        """Give up the operations of the lowest places, and remember below what nothing can be told any more."""
+        """Drop the oldest records and raise the floor past them."""
         surplus = len(self._known) - self._kept
         if surplus <= 0:
             return

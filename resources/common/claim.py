@@ -50,7 +50,7 @@ class Claim:
         if newest < self.newest:
             raise ResourceUnavailable(
                 f"resource {self._resource!r} ends at operation {newest}, and had accepted operation {self.newest}: "
-                "it was put back to an earlier state",
+                "it was restored to an earlier state",
                 next_step="it is claimed again at the next command; effects since the copy are not executed again",
                 outcome=Outcome.RETRY,
             )

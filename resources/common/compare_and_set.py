@@ -1,7 +1,7 @@
-"""One document that is replaced only where it is still the one that was read: for stores that can do no more.
+"""Compare-and-set on one document, for stores without transactions.
 
-A refused replacement does not mean that the leader is stale. It means that somebody wrote, and what was written is
-read to find out: a higher token (STALE_LEADER), this very batch (a duplicate), or something else (try again).
+A conflict does not prove that the leader is stale. The document is read again to find a higher token
+(STALE_LEADER), this same batch (a duplicate), or something else (retry).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Document(Protocol):
 
 
 class CompareAndSet:
-    """``pause`` waits before try number n: somebody else writes too, and is to come through."""
+    """``pause(n)`` waits after try n, to let a competing writer finish."""
 
     def __init__(self, document: Document, pause: Callable[[int], Awaitable[None]] | None = None) -> None:
         self._document = document
@@ -56,7 +56,7 @@ class CompareAndSet:
         return (await self._document.read()).data
 
     async def change(self, decide: Callable[[bytes | None], tuple[bytes | None, T]], what: str) -> T:
-        """Let ``decide`` say what to write over what is there, and what to answer; None writes nothing.
+        """``decide`` maps the current document to the new one (None to write nothing) and the result.
 
         ``decide`` is called again for each state of the document that it meets, so it checks the fence, then
         dedupes, then applies, and leaves no trace of its own. No two documents that it makes may be equal.
@@ -98,8 +98,8 @@ class CompareAndSet:
                 return answer
             await self._pause(number)
         raise ResourceUnavailable(
-            f"{what}: was changed by somebody else {TRIES_MAX} times in a row{lost and f', and {lost}'}",
-            next_step="see who else writes there",
+            f"{what}: was changed by another writer {TRIES_MAX} times in a row{lost and f', and {lost}'}",
+            next_step="find the other writer",
             outcome=Outcome.UNKNOWN if lost else Outcome.RETRY,
         )
 
@@ -115,5 +115,5 @@ async def _after(lost: str, request: Awaitable[T]) -> T:
 
 
 async def _pause(number: int) -> None:
-    """Grows, and is different for every process without being random: it is who came first that decides."""
+    """Capped exponential backoff."""
     await asyncio.sleep(min(0.01 * 2**number, 0.5))

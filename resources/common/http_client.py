@@ -63,7 +63,7 @@ class Reply(NamedTuple):
 
 
 class HttpClient:
-    """Follows no redirect, takes no proxy and no password from the environment, and retries nothing by itself.
+    """Follows no redirects, ignores proxies and credentials in the environment, and never retries.
 
     It uses httpx's transport directly, because httpx's client keeps cookies between requests and logs every URL.
     """

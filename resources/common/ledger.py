@@ -1,7 +1,6 @@
-"""What a fenced resource remembers, as values, and the one comparison every resource makes.
+"""The records of a fenced resource, and the token comparison that every resource makes.
 
-The rules of the fence (docs/guarantees.md) stand here once. A resource calls :func:`check_fence` *inside* the
-atomic step that also dedupes and applies: a check followed by a separate write is a defect.
+A resource must call :func:`check_fence` *inside* the atomic step that also deduplicates and applies.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class AcceptedOperation(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """One batch that was turned away at the fence. Nothing of it was applied."""
+    """A batch that the fence refused. None of it was applied."""
 
     sequence: int
     resource: str
@@ -93,7 +92,7 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
         raise StaleLeader(
             f"resource {resource!r} refuses token {token} of {holder}: "
             f"it has accepted {stored.token} of {stored.holder}",
-            next_step="nothing: a newer leader is at work, and this one steps down",
+            next_step="none needed: a newer leader is active and this one steps down",
         )
     if holder != stored.holder:
         # Two holders of one token: a double vote, or a data directory that runs twice.
@@ -105,17 +104,17 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
 
 
 def check_kept(resource: str, stored: StoredFence | None, claimed: FencingToken | None) -> None:
-    """That the resource still remembers the token that this process has ``claimed`` there.
+    """Check that the resource still has the token that this process ``claimed``.
 
-    Raises :class:`ResourceUnavailable` where it does not: it was put back to an earlier state, or made anew, and
+    Raises :class:`ResourceUnavailable` where it does not: it was restored to an earlier state, or made anew, and
     must be claimed again before it is used.
     """
     if claimed is None or (stored is not None and stored.token >= claimed):
         return
     remembers = "no token at all" if stored is None else f"token {stored.token}"
     raise ResourceUnavailable(
-        f"resource {resource!r} remembers {remembers}, and had accepted {claimed}: it was put back to an earlier state",
-        next_step="nothing: it is claimed again before it is used",
+        f"resource {resource!r} remembers {remembers}, and had accepted {claimed}: it was restored to an earlier state",
+        next_step="none needed: it is claimed again before use",
         outcome=Outcome.RETRY,
     )
 

@@ -11,11 +11,11 @@ def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, n
     if wanted.rank < found.mode.rank:
         raise ModeRefused(
             f"resource {name!r} is in mode {found.mode}, and there is no way back to {wanted}",
-            next_step="nothing: whoever wrote without a token under enforce was refused and may rely on nothing else",
+            next_step="make the other writers submit commands; a mode cannot be lowered",
         )
     if wanted.rank > found.mode.rank + 1:
         raise ModeRefused(
-            f"resource {name!r} is in mode {found.mode}: nobody knows yet who writes there without a token",
+            f"resource {name!r} is in mode {found.mode}: writes without a token have not been observed yet",
             next_step=f"fencepost resource mode {name} observe",
         )
     # Not below 0: the write may have been stamped by a server whose clock is ahead of this one.
@@ -25,7 +25,7 @@ def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, n
         seconds = quiet_for_ns / 1e9
         raise ModeRefused(
             f"resource {name!r}: {what} {seconds:.0f} s{' ago' if found.last_unfenced_ns else ''}, and "
-            f"{quiet_ns / 1e9:.0f} s without one are asked for; {found.unfenced} were counted so far",
-            next_step="find who writes beside fencepost, or shorten --after if you know them",
+            f"{quiet_ns / 1e9:.0f} s without one are required; {found.unfenced} were counted so far",
+            next_step="find the other writers, or shorten --after if you know them",
         )
     return True

@@ -1,4 +1,4 @@
-"""What a resource that keeps a ledger answers for one attempt, in the same words whichever store it is."""
+"""The outcomes of an attempt, worded alike for every kind."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ RESULT_BYTES_MAX = 64 * 1024
 """A result is replicated and kept in every node's log and memory."""
 
 BEHIND = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
-"""For an attempt whose lane has one before it that did not succeed (S52). Without a reason, unlike
-:func:`waits`: nothing is wrong with this one, and nothing has to be put right before its turn."""
+"""An earlier attempt of the lane did not succeed. Unlike :func:`waits` it has no reason: nothing needs fixing."""
 
 
 class Known(NamedTuple):
@@ -26,12 +25,12 @@ def succeeded(result: bytes) -> AttemptOutcome:
 
 
 def failed(error: Exception | str, *, replayed: bool = False) -> AttemptOutcome:
-    """``replayed``: it is what the first attempt ended with, and not said of this one alone."""
+    """``replayed``: this is the stored outcome of the first attempt."""
     return AttemptOutcome(AttemptStatus.FAILED, b"", str(error), replayed)
 
 
 def again(error: Exception | str) -> AttemptOutcome:
-    """Not applied this time, for a reason that passes: it met another writer, or ran out of time."""
+    """Not applied, for a transient reason such as contention or a timeout."""
     return AttemptOutcome(AttemptStatus.RETRY, b"", str(error), False)
 
 
@@ -62,5 +61,5 @@ def replay(attempt: Attempt, known: Known) -> AttemptOutcome:
 
 
 def superseded(attempt: Attempt, index: int) -> AttemptOutcome:
-    """A lane never goes back: this attempt hung while its lane was let go on without it."""
+    """A lane never moves back: it continued while this attempt hung."""
     return failed(f"LANE_SUPERSEDED: lane {attempt.lane!r} has moved on to index {index}, past {attempt.index}")

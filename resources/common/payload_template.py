@@ -46,7 +46,7 @@ class Values:
 def _field(source: Any, path: str, name: str) -> Any:
     """A key that contains dots wins over a path through nested objects."""
     if not isinstance(source, dict):
-        raise NotBindable(f"the payload is JSON but no object: {type(source).__name__}")
+        raise NotBindable(f"the payload is JSON but not an object: {type(source).__name__}")
     if path in source:
         return source[path]
     head = path
@@ -81,7 +81,7 @@ class Template:
         try:
             parsed = list(Formatter().parse(text))
         except ValueError as error:
-            raise ValueError(f"{error} (a brace of its own is written twice)") from None
+            raise ValueError(f"{error} (double a brace to make it literal)") from None
         outline = "".join(literal + "1" * (name is not None) for literal, name, _, _ in parsed)
         self._parts: list[bytes | _Field] = []
         offset = 0
@@ -93,7 +93,7 @@ class Template:
                 continue
             if form not in ("", "json", "raw") or conversion or not (name.isidentifier() or _NAME.fullmatch(name)):
                 shown = name + (f":{form}" if form else "")
-                raise ValueError(f"{{{shown}}} is no name (a brace of its own is written twice)")
+                raise ValueError(f"{{{shown}}} is not a field name (double a brace to make it literal)")
             slot = Slot(name, outline[:offset], outline[offset + 1 :])
             self._parts.append(_Field(name, form == "json", syntax(slot) if syntax and form != "raw" else None))
             offset += 1

@@ -1,6 +1,6 @@
-"""Which rows of a ledger are given up, a few at a time, when the cluster has forgotten their operations.
+"""Chooses the ledger rows to delete, a few at a time, once the cluster has forgotten their operations.
 
-The rows are looked at in the order of acceptance, which is nearly that of the log, so what is to go is at the front.
+Rows are scanned in order of acceptance, which is nearly log order, so the expired ones come first.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ class Sifted(NamedTuple):
     begin: int
     """Up to here nothing is left to look at."""
     more: bool
-    """Whether there may be something behind, worth another look at once."""
+    """Whether another pass may find more."""
 
 
 def sift(rows: Sequence[Row], *, below: int, newest: int, begin: int, limit: int) -> Sifted:
-    """What goes of ``rows``, which are the first behind ``begin`` in the order of acceptance, at most ``limit``.
+    """Choose among ``rows``, the first ``limit`` rows after ``begin`` in order of acceptance.
 
     ``below``: the index from which on the cluster remembers operations. ``newest`` is the last that was accepted; it
     stays, because the next one and each claim count on from it.

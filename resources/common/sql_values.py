@@ -48,7 +48,7 @@ def _fields(payload: bytes) -> dict[str, Any]:
     except InvalidValue as error:
         raise NotBindable(f"the payload is invalid: {error}") from error
     if not isinstance(value, dict):
-        raise NotBindable(f"the payload is JSON but no object: {type(value).__name__}")
+        raise NotBindable(f"the payload is JSON but not an object: {type(value).__name__}")
     return value
 
 

@@ -39,8 +39,8 @@ T = TypeVar("T")
 class FileResource(BoundedAdapter):
     """A resource of kind ``file`` (``raft.ports.Resource``).
 
-    ``path`` is the folder, made if need be. ``kept`` is how many operations it recognises exactly; of older ones it
-    says that it cannot tell. ``time_ns`` is the wall clock for stamps, ``calls`` the operating system.
+    ``path`` is the folder, created if missing. It deduplicates the latest ``kept`` operations and reports older
+    ones as in doubt. ``calls`` is the operating system.
     """
 
     kind = "file"

@@ -13,6 +13,8 @@ from ...raft.ports import Attempt
 from ..common.errors import unusable
 from ..common.payload_escaping import document, file_name
 from ..common.payload_template import NotBindable, Template, Values
+from ..common.settings import setting
+from ..common.shared_settings import STEPS
 from .calls import Calls
 
 STATE_FOLDER = ".fencepost"
@@ -30,7 +32,12 @@ class FileEffect:
     ``write`` makes or replaces a whole file. ``append`` adds one line to a file that nobody else writes.
     """
 
-    steps: Sequence[Sequence[str]]
+    steps: Sequence[Sequence[str]] = setting(
+        "steps",
+        STEPS,
+        'files to write or extend, applied atomically: ["write", path, content] or ["append", path, line]; {names} are '
+        "fields of the payload, and without a content it is the payload",
+    )
 
 
 class Step:
@@ -57,7 +64,7 @@ class Step:
         content = self._content.bytes(values)
         if self.appends:
             if b"\n" in content:
-                raise NotBindable("what is appended is one line, and this has several")
+                raise NotBindable("an append must be one line, and this has several")
             content += b"\n"
         return path, content
 
@@ -66,7 +73,7 @@ def checked_path(path: str) -> str:
     """``path`` if it stays inside the folder by its own words. Raises :class:`NotBindable`."""
     parts = path.split("/")
     if not all(parts) or "." in parts or ".." in parts or "\0" in path or STATE_FOLDER in parts:
-        raise NotBindable(f"{path!r} is no path inside the folder")
+        raise NotBindable(f"{path!r} is not a path inside the folder")
     if len(path.encode()) > PATH_BYTES_MAX or any(len(part.encode()) > PART_BYTES_MAX for part in parts):
         raise NotBindable(f"{path[:60]!r}… is too long: {PART_BYTES_MAX} bytes a name, {PATH_BYTES_MAX} in all")
     return path
@@ -114,7 +121,7 @@ def make_folder(calls: Calls, folder: str, at: int) -> None:
 
 
 class Waits(Exception):
-    """Not now, and through no fault of this command."""
+    """The command cannot be executed yet, through no fault of its own."""
 
 
 @dataclass(slots=True)
@@ -156,10 +163,10 @@ class Plan:
             self.folders |= above
             return {"path": path, "bytes": len(content)}
         if path in self.writes or (path not in self.lines and size is not None):
-            raise NotBindable(f"{path!r} is there and was not made by appending to it")
+            raise NotBindable(f"{path!r} exists and was not created by appending")
         offset, before = self.appends.get(path, (self.lines.get(path, 0), b""))
         if (size or 0) != offset:
-            raise Waits(f"{path!r} holds {size or 0} bytes and should hold {offset}: somebody else writes to it")
+            raise Waits(f"{path!r} holds {size or 0} bytes and should hold {offset}: another program writes to it")
         self.appends[path] = (offset, before + content)
         self.lines[path] = offset + len(before) + len(content)
         self.folders |= above

@@ -10,26 +10,16 @@ from pathlib import Path
 from ...raft.ports import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.settings import PATH, setting
-from ..common.shared_settings import STEPS, BoundedLedgerSettings
+from ..common.shared_settings import BoundedLedgerSettings
 from .adapter import FileResource
 from .audit import read_ledger
 from .effect import FileEffect, Step
 
 
-@dataclass(frozen=True)
-class EffectSettings(FileEffect):
-    steps: tuple[tuple[str, ...], ...] = setting(
-        "steps",
-        STEPS,
-        'files to write or extend, applied atomically: ["write", path, content] or ["append", path, line]; {names} are '
-        "fields of the payload, and without a content it is the payload",
-    )
-
-
 @dataclass(frozen=True, kw_only=True)
 class Settings(BoundedLedgerSettings):
     kind = FileResource.kind
-    effect_type = EffectSettings
+    effect_type = FileEffect
     guarantee = Guarantee.FENCED
 
     path: Path = setting("path", PATH, "the directory, created if missing; all nodes must share it")  # noqa: RUF009 - a field specifier
@@ -39,7 +29,7 @@ class Settings(BoundedLedgerSettings):
             self.name, self.path, self.effects, cluster_id=cluster_id, batch_limit=self.batch_limit, kept=self.kept
         )
 
-    def compile(self, name: str, effect: EffectSettings) -> object:
+    def compile(self, name: str, effect: FileEffect) -> object:
         return [Step(self.name, name, words) for words in effect.steps]
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:

@@ -1,8 +1,8 @@
 """The folder of a file resource, changed by one rename at a time, which only the newest leader can make.
 
-Renaming knows no condition, and a lock would be held by a frozen leader for as long as it is frozen. So each
-leader works in a folder named after its token, its *epoch*, and a change is renamed from there into place. A new
-leader makes its own epoch and then takes all lower ones away: whatever an old one renames afterwards is not there.
+Rename is unconditional, and a frozen leader would hold a lock indefinitely. So each leader renames its changes
+into place from a folder named after its token, its *epoch*. A new leader creates its epoch and removes all lower
+ones, so a deposed leader's rename fails.
 """
 
 from __future__ import annotations
@@ -117,8 +117,8 @@ class FileStore:
             except Revoked:
                 self._entered = None
         raise ResourceUnavailable(
-            f"resource {self._resource!r}: {self._at('epochs', epoch.name)} goes away again and again",
-            next_step="see what else cleans up in that folder",
+            f"resource {self._resource!r}: {self._at('epochs', epoch.name)} keeps disappearing",
+            next_step="find the program that deletes from that folder",
             outcome=Outcome.RETRY,
         )
 
@@ -138,7 +138,7 @@ class FileStore:
         return answer
 
     def _stand(self, epoch: Epoch) -> None:
-        """That nobody had taken over when the files were looked at: a refusal for what a successor did is none."""
+        """Check that no successor has taken over: a refusal caused by its writes would be wrong."""
         try:
             self._calls.list(self._at("epochs", epoch.name))
         except FileNotFoundError as error:
@@ -162,8 +162,8 @@ class FileStore:
             raise Revoked from error
 
     def _complete(self, state: State) -> None:
-        """Put in place what was committed. Harmless to repeat, and to do by an old leader that wakes in the middle:
-        a staged file can be moved once only, and at an offset everybody writes the same."""
+        """Put committed files in place. Safe to repeat, even for a deposed leader: a staged file moves only once,
+        and every writer puts the same bytes at an offset."""
         try:
             # First the commit itself: whoever made it may not have come so far.
             self._calls.sync_folder(self._base)
@@ -179,8 +179,8 @@ class FileStore:
                     self._calls.sync(folder)
         except OSError as error:
             raise ResourceUnavailable(
-                f"resource {self._resource!r}: what is committed cannot be put in place under {self._root}: {error}",
-                next_step="make room, or put right what is in the way; then it goes on by itself",
+                f"resource {self._resource!r}: committed files cannot be put in place under {self._root}: {error}",
+                next_step="free disk space or remove the obstacle; it then resumes automatically",
                 outcome=Outcome.UNKNOWN,
             ) from error
         self._completed = state.revision
@@ -198,10 +198,9 @@ class FileStore:
     # -- epochs --------------------------------------------------------------------------------------
 
     def _enter(self, mine: Epoch, owner: str) -> bool:
-        """Make sure that this leader's epoch is there and no lower one is; whether anything was done for it.
+        """Create this leader's epoch and remove lower ones. False if that was already done.
 
-        First make one's own, then look at the others: of two leaders that do so at once, at least one sees the
-        other, and it is the lower one that gives way.
+        Creating comes before listing, so of two racing leaders at least one sees the other, and the lower yields.
         """
         if self._entered == mine:
             return False
@@ -236,7 +235,7 @@ class FileStore:
         return check_fence(self._resource, stored, self._cluster, mine.token, mine.holder)
 
     def _remove(self, name: str) -> None:
-        """Take an epoch away. When it is buried, nothing can be renamed out of it or made in it any more."""
+        """Remove an epoch. Afterwards nothing can be created in it or renamed out of it."""
         grave = self._at("trash", secrets.token_hex(8))
         with contextlib.suppress(FileNotFoundError):
             self._calls.rename(self._at("epochs", name), grave)
@@ -260,7 +259,7 @@ class FileStore:
 
     @contextlib.contextmanager
     def _locked(self, epoch: Epoch) -> Iterator[None]:
-        """Against another process under the same token, which is one too many. Nobody else waits for this lock."""
+        """Excludes a second process with the same token. Other leaders never wait for this lock."""
         try:
             descriptor = self._calls.lock(self._at("epochs", epoch.name, "lock"))
         except FileNotFoundError as error:
@@ -277,9 +276,9 @@ class FileStore:
             os.close(descriptor)
 
     def _clean_up(self, epoch: Epoch, state: State) -> None:
-        """What a leader that was taken away had made ready, and never committed.
+        """Delete files that deposed leaders staged and never committed.
 
-        Of lower ones only: this leader may have been frozen, and what a newer one makes ready is not its to judge.
+        Only lower epochs: this leader may have been frozen while a newer one staged files.
         """
         wanted = {move.staged for move in state.moves}
         for name in self._calls.list(self._at("staged")):
@@ -290,7 +289,7 @@ class FileStore:
     # -- refusals ------------------------------------------------------------------------------------
 
     def note_refusal(self, row: list[object]) -> None:
-        """Beside the state, which a leader that is refused must not touch. Never raises."""
+        """Stored apart from the state, which a refused leader must not write. Never raises."""
         path = self._at("refusals")
         with contextlib.suppress(OSError):
             if os.path.exists(path) and os.stat(path).st_size > REFUSALS_BYTES_MAX:

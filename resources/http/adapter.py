@@ -84,7 +84,7 @@ class HttpResource(LocalFenceAdapter):
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         if not authorization.isascii() or not authorization.isprintable():
-            raise misconfigured(name, "its authorization holds characters that no header may hold")
+            raise misconfigured(name, "its authorization contains characters that a header cannot carry")
         if conflict not in CONFLICTS:
             raise misconfigured(name, f"conflict must be one of {', '.join(CONFLICTS)}")
         super().__init__(name, effects, cluster_id, concurrency)
@@ -125,7 +125,7 @@ class HttpResource(LocalFenceAdapter):
         self._client.open()
 
     async def close(self) -> None:
-        """What is under way is cut off: it may have been applied. Safe to call twice."""
+        """Requests in flight are cut off and may have been applied. Safe to call twice."""
         await self._client.close()
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
@@ -135,7 +135,7 @@ class HttpResource(LocalFenceAdapter):
             return await self._proxy.claim(headers)
         return before
 
-    # -- modes (``effects.modes.ModalResource``) -----------------------------------------------------
+    # -- modes (``raft.ports.ModalResource``) -----------------------------------------------------
 
     @property
     def mode_seen(self) -> ModeReport | None:
@@ -146,13 +146,13 @@ class HttpResource(LocalFenceAdapter):
         return OFF if self._proxy is None else await self._proxy.mode(self._authorization)
 
     async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
-        """Raises :class:`ModeRefused` for every step that is one: a proxy has its mode from its own file."""
+        """Raises :class:`ModeRefused` for any change: a proxy takes its mode from its own file."""
         self._pass_fence(token, holder)
         report = await self.mode()
         if check_step(self.name, report, mode, quiet_ns, self._time_ns()):
             raise ModeRefused(
-                f"resource {self.name!r}: its proxy has its mode from its own file; what it has counted speaks for it",
-                next_step=f'set mode = "{mode}" under [proxy] in the file of the proxy, and start it again',
+                f"resource {self.name!r}: the change is safe, but a proxy takes its mode from its own file",
+                next_step=f'set mode = "{mode}" under [proxy] in that file, and restart the proxy',
             )
         return report
 
@@ -181,9 +181,9 @@ class HttpResource(LocalFenceAdapter):
         except InvalidRequest as error:
             return failed(error)
         except NotSent as error:
-            # Of the endpoint and not of this command: the others are not to find it out one by one (S53).
+            # Of the endpoint and not of this command: the others are not to find it out one by one.
             raise unavailable(
-                self.name, f"{origin(self._url)} cannot be reached: {error}", "nothing: it is tried again"
+                self.name, f"{origin(self._url)} cannot be reached: {error}", "none needed: it is retried"
             ) from error
         except NoAnswer as error:
             return unknown(f"no answer: {self._secrets.hide(str(error))}")

@@ -11,6 +11,7 @@ from ..common.errors import unusable
 from ..common.http_client import charset_of
 from ..common.payload_escaping import document, url
 from ..common.payload_template import NotBindable, Template, Values
+from ..common.settings import TEXT, choice, setting
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
 KEY_CHARACTERS_MAX = 255
@@ -21,11 +22,13 @@ class HttpEffect:
     """One effect: a request. ``path``, ``body`` and ``query`` may hold names of the payload in braces; without
     ``body`` it is the payload. ``query`` is a path that says with GET whether an operation was applied."""
 
-    path: str
-    method: str = "POST"
-    body: str = ""
-    content_type: str = "application/json"
-    query: str = ""
+    path: str = setting("path", TEXT, "added to the resource's url; {names} are fields of the payload")
+    method: str = setting("method", choice(*METHODS), "the request's method", default="POST")
+    body: str = setting(
+        "body", TEXT, "a template whose values are escaped for content_type; the payload if empty", default=""
+    )
+    content_type: str = setting("content_type", TEXT, "the body's media type", default="application/json")
+    query: str = setting("query", TEXT, "a path to GET whether {operation_id} was applied; 404 means no", default="")
 
 
 class Request(NamedTuple):
@@ -44,7 +47,7 @@ class RequestTemplate:
         self._charset = "" if definition.body in ("", "{payload}") else charset_of(self.content_type)
         try:
             if self.method not in METHODS:
-                raise ValueError(f"method {self.method!r} is none of {', '.join(METHODS)}")
+                raise ValueError(f"method {self.method!r} is not one of {', '.join(METHODS)}")
             self._path = _PathTemplate(definition.path)
             self.query = _PathTemplate(definition.query) if definition.query else None
             self._body = Template(definition.body or "{payload}", document(self.content_type))
@@ -70,7 +73,9 @@ class _PathTemplate(Template):
 
     def __init__(self, path: str) -> None:
         if not path.startswith("/") or re.search(r"[\s#\\]", path):
-            raise ValueError("it is no path such as /accounts/{account}: begin with / and use no space, # or backslash")
+            raise ValueError(
+                "it is not a path such as /accounts/{account}: begin with / and use no space, # or backslash"
+            )
         super().__init__(path, url)
         self._trailing_slash = path.partition("?")[0].endswith("/")
 

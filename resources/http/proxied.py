@@ -1,4 +1,4 @@
-"""What an HTTP resource hears from a `fencepost proxy` in front of its API (resources: A proxy in front of an API)."""
+"""The client side of a `fencepost proxy` in front of an HTTP resource's API."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _FENCE_ERRORS: dict[str, type[FenceError]] = {
     error.code: error for error in (StaleLeader, DuplicateGeneration, WrongCluster)
 }
 _KEYED_REASON = (
-    "the proxy refuses stale tokens and repeats, and its API recognises no keys: what the proxy missed the answer of "
+    "the proxy refuses stale tokens and repeats, and its API recognises no keys: a request whose response is lost "
     "is put in doubt"
 )
-_FENCED_REASON = "by the proxy, for whatever reaches the API through it"
+_FENCED_REASON = "by the proxy, for requests that pass through it"
 
 
 def fence_headers(cluster_id: str, token: FencingToken, holder: str) -> dict[str, str]:
@@ -47,7 +47,7 @@ class ProxyLink:
         self.guarantee_reason = "the proxy has not been asked yet"
 
     async def claim(self, headers: Mapping[str, str]) -> Fence | None:
-        """Durable at the proxy, and everything of lower tokens has ended there. The fence before it.
+        """Claim durably, wait for requests with lower tokens to end, and return the previous fence.
 
         Raises :class:`FenceError` or :class:`ResourceUnavailable`.
         """
@@ -78,7 +78,7 @@ class ProxyLink:
         said = _json(reply)
         if reply.status != 200 or expected not in said:
             raise ResourceUnavailable(
-                f"resource {self._name!r}: {self._url}{path} is no fencepost proxy's: HTTP {reply.status}",
+                f"resource {self._name!r}: {self._url}{path} is not a fencepost proxy: HTTP {reply.status}",
                 next_step=f"correct url under [resources.{self._name}], or set proxied = false",
             )
         self.seen = _report(said)
@@ -116,7 +116,7 @@ class ProxyLink:
 
 
 def _report(said: Mapping[str, Any]) -> ModeReport:
-    """Everything that reaches the API through the proxy is looked at, so there is no list of it."""
+    """Everything that reaches the API through the proxy is looked at, so there is not a list of it."""
     names = ("observed_ns", "unfenced", "would_reject", "last_unfenced_ns")
     counts = {name: said[name] for name in names if isinstance(said.get(name), int)}
     return OFF._replace(mode=FenceMode(said.get("mode", FenceMode.OFF)), **counts)

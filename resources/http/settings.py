@@ -10,28 +10,17 @@ from urllib.parse import urlsplit
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ..common.registration import Finding, ResourceSettings
-from ..common.settings import BOOL, DURATION, NAME, TEXT, choice, count, setting, size
+from ..common.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ..common.shared_settings import VARIABLE, http_url
 from .adapter import HttpResource
 from .answer import CONFLICTS
-from .effect import METHODS, HttpEffect, RequestTemplate
-
-
-@dataclass(frozen=True)
-class EffectSettings(HttpEffect):
-    path: str = setting("path", TEXT, "added to the resource's url; {names} are fields of the payload")
-    method: str = setting("method", choice(*METHODS), "the request's method", default="POST")
-    body: str = setting(
-        "body", TEXT, "a template whose values are escaped for content_type; the payload if empty", default=""
-    )
-    content_type: str = setting("content_type", TEXT, "the body's media type", default="application/json")
-    query: str = setting("query", TEXT, "a path to GET whether {operation_id} was applied; 404 means no", default="")
+from .effect import HttpEffect, RequestTemplate
 
 
 @dataclass(frozen=True, kw_only=True)
 class Settings(ResourceSettings):
     kind = HttpResource.kind
-    effect_type = EffectSettings
+    effect_type = HttpEffect
     guarantee = Guarantee.KEYED
     compared = ("horizon_ns",)
     effect_not_compared = ("content_type",)
@@ -95,7 +84,7 @@ class Settings(ResourceSettings):
             answer_ns=self.answer_timeout_ns,
         )
 
-    def compile(self, name: str, effect: EffectSettings) -> object:
+    def compile(self, name: str, effect: HttpEffect) -> object:
         return RequestTemplate(self.name, name, effect)
 
     def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:

@@ -81,7 +81,7 @@ class PostgresResource(LedgerAdapter):
         )
         self._catalog = Catalog(name, self._statements.values())
         self._grown: Counter[str] = Counter()
-        """By lane, what it has done here since it was last made to forget."""
+        """By lane, the operations applied since it was last pruned."""
         self._guard = Guard(name)
         self._lock = asyncio.Lock()
 
@@ -134,7 +134,7 @@ class PostgresResource(LedgerAdapter):
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        """Of ordered lanes it keeps what :meth:`_forget` leaves: a lane's mark says what it holds no longer."""
+        """Ordered lanes are pruned by :meth:`_forget` instead, which records what each has dropped."""
         async with self._lock, self._fenced(token, holder) as (connection, _, newest):
             begin, in_lanes = self._claimed.pruned, self.dedupe is Dedupe.TABLE
             found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
@@ -163,7 +163,7 @@ class PostgresResource(LedgerAdapter):
         self._claimed.made(token, holder, 0)
         return True
 
-    # -- modes (``effects.modes.ModalResource``) -----------------------------------------------------
+    # -- modes (``raft.ports.ModalResource``) -----------------------------------------------------
 
     @property
     def mode_seen(self) -> ModeReport:
@@ -183,7 +183,7 @@ class PostgresResource(LedgerAdapter):
         return report
 
     async def close(self) -> None:
-        """Let what is under way end, then hang up. Safe to call twice."""
+        """Wait for the current call, then disconnect. Safe to call twice."""
         async with self._lock:
             await self._connection.close()
 
@@ -287,8 +287,7 @@ class PostgresResource(LedgerAdapter):
         return newest
 
     async def _forget(self, connection: Session, batch: Decisions) -> None:
-        """Give up what lanes hold beyond their latest results: not at every step, which would cost as much as the
-        step, but when a lane has gone on by half of them."""
+        """Prune each lane to its latest results once it has grown by half. Doing so per batch would double the cost."""
         grown = self._grown
         grown.update(attempt.lane for attempt, _ in batch.applied if attempt.lane)
         due = [lane for lane in batch.moved if grown[lane] * 2 >= self._lane_results]

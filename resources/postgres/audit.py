@@ -27,5 +27,5 @@ async def read_ledger(url: str) -> Ledger:
             await connection.close()
     except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError, ValueError) as error:
         raise CheckFailed(
-            f"the database cannot be read as a ledger: {error}", next_step="check the address and the rights"
+            f"the database cannot be read as a ledger: {error}", next_step="check the address and the permissions"
         ) from error

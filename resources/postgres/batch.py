@@ -21,7 +21,7 @@ from .errors import Cause, cause_of, outcome_of
 from .run import RUN_BYTES_MAX, size_of
 
 FAILURES_SHARE = 16
-"""Where more than one in so many fails, looking for them in halves costs more than it spares."""
+"""If more than one attempt in this many fails, bisecting costs more than it saves."""
 
 
 class Batch:

@@ -1,7 +1,7 @@
 """One connection to a PostgreSQL database: bounded in every wait, and dropped when it can no longer be trusted.
 
-The bounds are the server's, set in each transaction. They hold when this process is frozen, which is when they
-are needed: a holder that stands still inside its transaction keeps the fence's row from its successor.
+The server enforces the timeouts, so they hold while this process is frozen inside a transaction and would
+otherwise keep the fence row locked against its successor.
 
 A pooler may give each transaction a different server connection. So no setting outlives a transaction, and statements
 are named only on a direct connection.
@@ -102,7 +102,7 @@ class Session:
 
 
 class PostgresConnection:
-    """``transaction`` is the way in. Not for two tasks at once: whoever holds it has a lock around it."""
+    """Use it through ``transaction``, from one task at a time."""
 
     def __init__(self, name: str, url: str, *, schema: str, lanes_ordered: bool, bounds: PostgresBounds) -> None:
         self._name = name
@@ -119,7 +119,7 @@ class PostgresConnection:
         self.shortfall = ""
         """Why an acknowledged commit may be lost by this server; empty if it is not."""
         self.seqscan = "on"
-        """What the session says of ``enable_seqscan`` (``on`` or ``off``), where nothing of ours says otherwise."""
+        """The session's own value of ``enable_seqscan``."""
 
     @cached_property
     def _asyncpg(self) -> Any:
@@ -166,7 +166,7 @@ class PostgresConnection:
                     f"resource {self._name!r}: {self.place} refuses the connection: {error}",
                     next_step=f"check url or url_env under [resources.{self._name}], and pg_hba.conf",
                 ) from error
-            raise self.unavailable(error, "takes no connection") from error
+            raise self.unavailable(error, "does not accept connections") from error
         except (OSError, asyncpg.InterfaceError) as error:
             raise self.unavailable(error, "cannot be reached") from error
         except (ValueError, OverflowError):
@@ -212,16 +212,14 @@ class PostgresConnection:
             await connection.execute("ROLLBACK")
         if row["standby"]:
             raise ResourceUnavailable(
-                f"resource {self._name!r}: {self.place} is a standby and takes no writes",
+                f"resource {self._name!r}: {self.place} is a standby and does not accept writes",
                 next_step="name the primary in its url, or all of them with target_session_attrs=primary",
                 outcome=Outcome.RETRY,
             )
         lacking = [name for name in ("fsync", "full_page_writes") if row[name] == "off"]
         shortfall = ""
         if lacking:
-            shortfall = (
-                f"the server runs with {' and '.join(lacking)} off: a crash of its machine may undo what it said"
-            )
+            shortfall = f"the server runs with {' and '.join(lacking)} off: a machine crash may lose committed writes"
             if shortfall != self.shortfall:
                 _log.warning("not durable", resource=self._name, server=self.place, reason=shortfall)
         self.shortfall = shortfall
@@ -260,7 +258,7 @@ class PostgresConnection:
         except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError) as error:
             if sqlstate(error) == "42501":
                 raise ConfigurationError(
-                    f"resource {self._name!r}: {self.place} denies what is needed: {error}",
+                    f"resource {self._name!r}: {self.place} denies a required privilege: {error}",
                     next_step="let the role create the schema fencepost once, or make it the owner of that schema",
                 ) from error
             raise self.unavailable(error, "cannot be prepared") from error
@@ -311,7 +309,7 @@ class PostgresConnection:
             self.drop()
 
     def unavailable(self, error: BaseException, what: str, *, outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
-        """For what is no fault of an attempt. The text holds the server's words and never the password."""
+        """An error that is not an attempt's fault. The message never contains the password."""
         code = sqlstate(error)
         why = f": {str(error) or type(error).__name__}"
         held = code in ("55P03", "57014")
@@ -319,7 +317,7 @@ class PostgresConnection:
             f"resource {self._name!r}: {self.place} {what}{why}{f' ({code})' if code else ''}",
             next_step="see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
             if held
-            else "check the server and the way to it",
+            else "check the server and the network",
             outcome=outcome,
         )
 

@@ -14,6 +14,7 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ..common.errors import unusable
 from ..common.named_parameters import number_parameters
+from ..common.settings import SQL, setting
 from ..common.sql_values import parameters_of, result_of
 from .connection import Session
 from .run import Runs
@@ -31,7 +32,7 @@ _ROUNDED_PROBE = re.compile(r"(?<![\d.])7(?:\.1+)?}?'?::numeric\(\d+,(\d+)\)")
 class PostgresEffect:
     """One effect: a statement with named parameters, ``INSERT INTO entries VALUES (:account, :cents)``."""
 
-    sql: str
+    sql: str = setting("sql", SQL, "one statement; :names are fields of the payload")
 
 
 class Statement:

@@ -94,7 +94,8 @@ def cause_of(error: BaseException) -> Cause:
     if code in _CONTENTION:
         return Cause.CONTENTION
     in_sql = getattr(error, "position", None) or getattr(error, "internal_position", None)
-    if code[:2] == "42" and not in_sql and getattr(error, "server_source_function", None) in _VALUE_REFUSED:
+    by_value = not in_sql and getattr(error, "server_source_function", None) in _VALUE_REFUSED
+    if by_value and code[:2] == "42" and code not in _MISSING - {"42501"}:
         return Cause.ATTEMPT
     if code in _MISSING:
         return Cause.MISSING

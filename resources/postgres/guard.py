@@ -1,12 +1,12 @@
-"""Writes without a token, as a PostgreSQL database can see them: triggers on the tables that effects write to.
+"""Detects writes without a token, using triggers on the tables that effects write to.
 
-Whoever locks the fence's row also says so in a setting that ends with the transaction. A trigger before each statement
-that may change a guarded table finds that setting, or counts the statement, or refuses it, whatever program sends it.
+Locking the fence row also sets a transaction-local variable. A statement trigger on each guarded table counts or
+refuses statements that lack it, whichever program sends them.
 
-A trigger is made under a lock that waits for all who write to its table, and that all who come later wait for. So a
-step has a sharp edge: what was written before it has been counted, and what comes after it meets the new trigger.
+CREATE TRIGGER waits for current writers and blocks new ones. So at a mode change every earlier write has been
+counted, and every later one fires the new trigger.
 
-It is made for programs that were forgotten, not for enemies: whoever owns a table may drop its triggers.
+This catches forgotten programs, not attackers, who could drop the triggers.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Guard:
         self.seen = OFF
 
     def forget(self) -> None:
-        """A transaction was undone, or may have been: look anew at what stands."""
+        """A transaction may have rolled back: read the guards again."""
         self._stale = True
 
     async def read(self, connection: Any) -> ModeReport:
@@ -75,8 +75,8 @@ class Guard:
         return self.seen
 
     async def claimed(self, connection: Any, statements: Iterable[Statement]) -> None:
-        """In a claim's transaction, past the fence: put back the guards that are missing. Whoever has made a table anew
-        has lost its guard with it. What cannot be had now is told as unguarded, and holds up no claim."""
+        """In a claim's transaction: restore guards lost with recreated tables. A table that cannot be locked now is
+        reported as unguarded and does not delay the claim."""
         report = await self.read(connection)
         if report.mode is FenceMode.OFF:
             return
@@ -113,7 +113,7 @@ class Guard:
                 raise
             raise ConfigurationError(
                 f"resource {self._resource!r}: the database denies what its mode needs: {error}",
-                next_step="let the role own the schema fencepost; its tables need the right TRIGGER",
+                next_step="let the role own the schema fencepost; its tables need the TRIGGER privilege",
             ) from error
 
     async def batch_done(self, connection: Any) -> None:
@@ -147,8 +147,8 @@ class Guard:
         return int(row["fresh"])
 
     async def _stand(self, connection: Any, mode: FenceMode, tables: frozenset[str], *, strictly: bool = False) -> None:
-        """Make the triggers of ``mode`` that are missing. Those of an earlier mode may stay: by name they come later,
-        and counts nothing that was refused."""
+        """Create the missing triggers of ``mode``. Observing triggers may stay: they sort later, so they never count
+        a refused statement."""
         name = _trigger_name(self._resource, mode)
         for row in await connection.fetch(READ_TABLES, sorted(tables), name):
             if not row["guardable"] or row["guarded"]:

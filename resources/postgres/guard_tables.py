@@ -7,16 +7,14 @@ nobody but that owner can put anything in (PostgreSQL manual, CREATE FUNCTION, W
 from __future__ import annotations
 
 FORMAT = 2
-"""Of a database that is looked at. A version that knows nothing of it would be refused at each write, and says so at
-the start instead."""
+"""The format once a mode is set. Older versions then refuse to start instead of failing at each write."""
 
 PASS = "set_config('fencepost.pass', txid_current()::text, true)"
-"""What a transaction says of itself once it has the lock of a fence. The number is never given twice, so what is left
-standing by mistake opens nothing later."""
+"""Marks a transaction that holds a fence lock. Transaction ids are unique, so a leftover value grants nothing."""
 
 TOKEN_MISSING = "FP001"
 STALE = "FP002"
-"""SQLSTATEs of refusals, in a class that is nobody's."""
+"""SQLSTATEs of refusals, in an unassigned class."""
 
 WRITERS_MAX = 1_000
 """Applications that are told apart, for each resource; what comes later is counted without its name."""

@@ -98,7 +98,7 @@ def _numbering(numbered: Numbered) -> str:
 
 
 def size_of(values: Sequence[Any]) -> int:
-    """About how many bytes the values take on their way, rather too many."""
+    """An upper estimate of the values' size on the wire."""
     size = 64
     for value in values:
         if isinstance(value, str):

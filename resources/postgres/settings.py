@@ -17,15 +17,10 @@ from .effect import PostgresEffect, Statement
 from .tables import Dedupe
 
 
-@dataclass(frozen=True)
-class EffectSettings(PostgresEffect):
-    sql: str = setting("sql", SQL, "one statement; :names are fields of the payload")
-
-
 @dataclass(frozen=True, kw_only=True)
 class Settings(ServerSettings):
     kind = PostgresResource.kind
-    effect_type = EffectSettings
+    effect_type = PostgresEffect
     guarantee = Guarantee.FENCED
     compared = ("schema", "dedupe")
     library = "asyncpg"
@@ -87,7 +82,7 @@ class Settings(ServerSettings):
         if self.dedupe == Dedupe.TABLE.value and "lane_results" in table:
             yield "lane_results", 'only with dedupe = "ordered-lane"; a table keeps every result'
 
-    def compile(self, name: str, effect: EffectSettings) -> object:
+    def compile(self, name: str, effect: PostgresEffect) -> object:
         return Statement(self.name, name, effect.sql)
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:

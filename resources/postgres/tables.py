@@ -15,9 +15,9 @@ class Dedupe(StrEnum):
     """How a repeated operation is recognised (docs/resources/postgres.md)."""
 
     TABLE = "table"
-    """A row an operation, kept for ever."""
+    """One row per operation."""
     ORDERED_LANE = "ordered-lane"
-    """A row a lane and its latest results; what has no lane has a row an operation."""
+    """One row per lane, plus its latest results. Operations without a lane get one row each."""
 
 
 SCHEMA_NAME = "fencepost"

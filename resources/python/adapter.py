@@ -76,14 +76,13 @@ class PythonResource(LocalFenceAdapter):
     """A resource of kind ``python`` (``raft.ports.Resource``).
 
     Async handlers run on the effects loop, plain ones on this resource's own ``concurrency``
-    threads. Each call carries one attempt, so that a slow one holds up nothing but its lane (S51).
+    threads. Each call carries one attempt, so that a slow one holds up nothing but its lane.
 
-    Without ``claim`` a claim is remembered in this process only: it stops a leader of this process from acting under a
-    lower token, and the far side hears of the token with the first effect. With it, which is for ``fenced``, the far
-    side hears of it before: what it does not know as applied then stays that way.
+    Without the ``claim`` hook, the target first sees a token with the first effect. With it (``fenced`` only),
+    the target sees the token beforehand, so an operation it has not applied can no longer arrive.
 
-    ``horizon_ns`` is for ``keyed``: so long after its first attempt an operation is attempted again, and then no more
-    (0: always), because the far side may have forgotten its key.
+    ``horizon_ns`` (``keyed`` only) is how long an operation is retried before its key may have expired; 0 is no
+    limit.
     """
 
     kind = "python"
@@ -113,7 +112,7 @@ class PythonResource(LocalFenceAdapter):
         if claim and guarantee is not Guarantee.FENCED:
             raise ConfigurationError(
                 f"resource {name!r} has a claim hook and is {guarantee}: nothing compares the token there",
-                next_step="declare it fenced, if the other side does, or take the hook out",
+                next_step="declare it fenced, if the target checks tokens, or remove the hook",
             )
         super().__init__(name, effects, cluster_id, concurrency)
         self.guarantee = guarantee
@@ -166,7 +165,7 @@ class PythonResource(LocalFenceAdapter):
         except Exception as error:
             raise ResourceUnavailable(
                 f"resource {self.name!r}: its claim hook raised {_described(error)}",
-                next_step="nothing, if the other side is away: it is called again",
+                next_step="none needed if the target is down: the hook is retried",
                 outcome=Outcome.UNKNOWN,
             ) from error
 

@@ -156,14 +156,14 @@ class RedisResource(LedgerAdapter):
         return check_release(self.name, before, self._cluster_id, owner)
 
     async def close(self) -> None:
-        """Let what is under way end, then hang up. Safe to call twice."""
+        """Wait for the current call, then disconnect. Safe to call twice."""
         async with self._lock:
             await self._connection.drop()
 
     # -- the script --------------------------------------------------------------------------------
 
     def _encode(self, attempt: Attempt) -> list[Any]:
-        """An attempt as the script takes it. What is wrong with it goes along: the fence speaks first, then dedupe."""
+        """An attempt in the script's format. Its own error goes along, since fence and deduplication come first."""
         commands: list[list[bytes]] = []
         status, error = b"", ""
         template = self._templates.get(attempt.effect)

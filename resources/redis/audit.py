@@ -27,7 +27,7 @@ async def read_ledger(url: str, resource: str) -> Ledger:
             stored, claimed, applied, refused = await pipe.execute()
     except (RedisError, OSError) as error:
         raise CheckFailed(
-            f"the server cannot be read as a ledger: {error}", next_step="check the address and the rights"
+            f"the server cannot be read as a ledger: {error}", next_step="check the address and the permissions"
         ) from error
     return Ledger(
         fences=[]

@@ -1,4 +1,4 @@
-"""One connection to a Redis or Valkey server, and what the server says about keeping what it is told."""
+"""One connection to a Redis or Valkey server, and the server's durability."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from ..common.server_url import place_of
 
 
 class RedisConnection:
-    """One request at a time. Made anew by :meth:`open` when it was lost, and never silently in between: whoever
-    answers next may be another server, and is asked first what it promises."""
+    """One request at a time. Only :meth:`open` reconnects, since a different server may answer and must be examined."""
 
     def __init__(
         self,
@@ -72,7 +71,7 @@ class RedisConnection:
         except ValueError:
             # The library's words may quote the address, and with it the password.
             raise ConfigurationError(
-                f"resource {self._name!r}: its url is not one of Redis",
+                f"resource {self._name!r}: its url is not a Redis URL",
                 next_step=f"redis://user:password@host:6379/0, in url_env of [resources.{self._name}]",
             ) from None
 
@@ -81,12 +80,12 @@ class RedisConnection:
         info = await self._info()
         if info.get("role") != "master":
             raise unavailable(
-                self._name, f"{self.place} is a replica and takes no writes", "name the primary in its url"
+                self._name, f"{self.place} is a replica and does not accept writes", "name the primary in its url"
             )
         if info.get("cluster_enabled") == "1":
             raise ConfigurationError(
                 f"resource {self._name!r}: {self.place} is a node of a Redis Cluster, which is not supported",
-                next_step="use a server of its own for fenced data",
+                next_step="use a separate server for fenced data",
             )
         self.replicas = int(info.get("connected_slaves", "0"))
         self.shortfall = await self._shortfall(info) or await self._cannot_undo()
@@ -125,7 +124,7 @@ class RedisConnection:
             if info.get("maxmemory") != "0" and info.get("maxmemory_policy", "").startswith("allkeys"):
                 return f"INFO shows maxmemory_policy {info['maxmemory_policy']}: the server may evict the fence"
             if info.get("aof_enabled") == "0":
-                return "INFO shows aof_enabled 0: a crash of the server loses acknowledged writes"
+                return "INFO shows aof_enabled 0: a crash loses acknowledged writes"
             if self._assume_durable:
                 return ""
             return (
@@ -136,10 +135,10 @@ class RedisConnection:
             raise ConfigurationError(
                 f"resource {self._name!r}: {self.place} evicts keys when its memory is full "
                 f"(maxmemory-policy {settings['maxmemory-policy']}), and with them the fence",
-                next_step="set maxmemory-policy noeviction there, or use a server of its own",
+                next_step="set maxmemory-policy noeviction there, or use a separate server",
             )
         if settings.get("appendonly") != "yes":
-            return f"appendonly is {settings.get('appendonly', 'unknown')}: a crash of the server loses what it said"
+            return f"appendonly is {settings.get('appendonly', 'unknown')}: a crash loses acknowledged writes"
         if settings.get("appendfsync") != "always":
             return (
                 f"appendfsync is {settings.get('appendfsync', 'unknown')} and not always: a crash loses the last writes"
@@ -182,7 +181,7 @@ class RedisConnection:
             return await self.act("EVAL", script, len(keys), *keys, *words)
 
     def _translate(self, error: BaseException, what: str, outcome: Outcome) -> BaseException:
-        """Cancellation and our own errors as they are; the rest in our words, without the password."""
+        """Convert a driver error. Cancellation and fencepost's errors pass unchanged."""
         if isinstance(error, ConfigurationError | ResourceUnavailable) or not isinstance(error, Exception):
             return error
         why = str(error) or type(error).__name__
@@ -195,7 +194,7 @@ class RedisConnection:
                 next_step=f"check url or url_env under [resources.{self._name}]",
             )
         return unavailable(
-            self._name, f"{self.place} {what}: {why}", "check the server and the way to it", outcome=outcome
+            self._name, f"{self.place} {what}: {why}", "check the server and the network", outcome=outcome
         )
 
     async def drop(self) -> None:

@@ -15,6 +15,8 @@ from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.payload_escaping import document
 from ..common.payload_template import Escape, NotBindable, Slot, Values
+from ..common.settings import setting
+from ..common.shared_settings import word_lists
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 
 COMMANDS = frozenset(
@@ -39,7 +41,11 @@ class RedisEffect:
     """One effect: commands whose words may hold names of the payload in braces,
     ``(("HINCRBY", "account:{account}", "cents", "{cents}"),)``. A brace of its own is written twice."""
 
-    commands: Sequence[Sequence[str]]
+    commands: Sequence[Sequence[str]] = setting(
+        "commands",
+        word_lists("command", '[["INCRBY", "cents", "{cents}"]]'),
+        "commands of one key each, applied atomically; {names} are fields of the payload",
+    )
 
 
 class Template:
@@ -57,7 +63,7 @@ class Template:
         shown = " ".join(words)
         name = words[0].upper() if words else ""
         if name not in COMMANDS:
-            raise self._error(f"{name or 'an empty one'} is none of the commands for one key of data: {shown!r}")
+            raise self._error(f"{name or 'an empty one'} is not a supported single-key command: {shown!r}")
         if len(words) < 2 or (name in _ONE_KEY_ONLY and len(words) != 2):
             raise self._error(f"{name} takes one key here: {shown!r}")
         try:

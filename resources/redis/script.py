@@ -1,4 +1,4 @@
-"""The one atomic step of a Redis resource, in Lua, and how it is told and heard.
+"""The Lua script that is a Redis resource's atomic step, and its argument and reply formats.
 
 Redis runs a script alone: nothing comes between its commands. Tokens and indexes go in as decimal strings of
 one width and are compared as strings, because a Lua number holds whole numbers up to 2^53 only.

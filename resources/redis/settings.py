@@ -9,25 +9,16 @@ from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.settings import BOOL, DURATION, PAUSE, count, setting
-from ..common.shared_settings import ServerSettings, word_lists
+from ..common.shared_settings import ServerSettings
 from .adapter import RedisResource
 from .audit import read_ledger
 from .effect import RedisEffect, Template
-
-COMMANDS = word_lists("command", '[["INCRBY", "cents", "{cents}"]]')
-
-
-@dataclass(frozen=True)
-class EffectSettings(RedisEffect):
-    commands: tuple[tuple[str, ...], ...] = setting(
-        "commands", COMMANDS, "commands of one key each, applied atomically; {names} are fields of the payload"
-    )
 
 
 @dataclass(frozen=True, kw_only=True)
 class Settings(ServerSettings):
     kind = RedisResource.kind
-    effect_type = EffectSettings
+    effect_type = RedisEffect
     guarantee = Guarantee.KEYED  # The adapter reports fenced once it has seen that the server syncs every write.
     compared = ("forget_after_ns", "assume_durable")
     library = "redis"
@@ -59,7 +50,7 @@ class Settings(ServerSettings):
             answer_ns=self.answer_timeout_ns,
         )
 
-    def compile(self, name: str, effect: EffectSettings) -> object:
+    def compile(self, name: str, effect: RedisEffect) -> object:
         return Template(self.name, name, effect.commands)
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:

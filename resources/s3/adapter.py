@@ -45,7 +45,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
     format: int
     revision: int
     writer: str
-    """Of whom: with ``revision`` it makes every body another one, so that no ETag ever comes back."""
+    """With ``revision`` it makes every body unique, so no ETag repeats."""
     ledger: Any
     values: dict[str, msgspec.Raw]
     """Not decoded, so that no command changes or trips over a value that it does not use."""
@@ -96,7 +96,7 @@ class S3Resource(BoundedAdapter):
         return self._object.shortfall
 
     async def open(self) -> None:
-        """Find out whether the store keeps to conditions.
+        """Check that the store honours conditional writes.
 
         Raises :class:`ConfigurationError` where it does not, :class:`ResourceUnavailable`.
         """
@@ -161,7 +161,7 @@ class _Batch:
         # Rather more than it adds: a payload may be used in part only.
         self._room -= growing and len(attempt.payload) * growing + RECORD_BYTES
         if growing and self._room < 0:
-            return waits("the object is full (object_max): let other commands delete values, or raise the bound")
+            return waits("the object is full (object_max): let other commands delete values, or raise the limit")
         try:
             self._stored.values, result = run_all(steps, self._stored.values, attempt)
         except (NotBindable, InvalidValue) as reason:
@@ -179,5 +179,5 @@ def read_object(name: str, kept: int, data: bytes | None) -> tuple[_Stored, Boun
     except ValueError as error:  # msgspec's errors are ValueErrors too.
         raise ConfigurationError(
             f"resource {name!r}: its object cannot be read: {error}",
-            next_step="give the resource a key of its own; an object of ours is restored from the bucket's versions",
+            next_step="give the resource an unused key, or restore the object from the bucket's versions",
         ) from error

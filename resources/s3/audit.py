@@ -17,7 +17,7 @@ async def read_ledger(place: S3Place, credentials: Credentials, resource: str) -
         return read_object(resource, 0, (await stored.read()).data)[1].read()
     except FencepostError as error:
         raise CheckFailed(
-            f"the object cannot be read as a ledger: {error}", next_step="check the address and the rights"
+            f"the object cannot be read as a ledger: {error}", next_step="check the address and the permissions"
         ) from error
     finally:
         await stored.client.close()

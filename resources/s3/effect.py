@@ -15,6 +15,8 @@ from ...raft.values import encode, parse
 from ..common.errors import unusable
 from ..common.payload_escaping import document
 from ..common.payload_template import NotBindable, Template, Values
+from ..common.settings import setting
+from ..common.shared_settings import STEPS
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +28,12 @@ class S3Effect:
     A word that is one name and nothing else keeps the type that it has in the payload.
     """
 
-    steps: Sequence[Sequence[str]]
+    steps: Sequence[Sequence[str]] = setting(
+        "steps",
+        STEPS,
+        'changes to the values in the object, applied atomically: ["set", key, value], ["append", key, value], '
+        '["add", key, number], ["at-least", key, number], ["delete", key]; {names} are fields of the payload',
+    )
 
 
 class Step:
@@ -61,7 +68,7 @@ def _append(values: dict[str, Raw], key: str, value: Any) -> int:
     try:
         items = [*msgspec.json.decode(values.get(key, b"[]"), type=list[Raw]), Raw(encode(value))]
     except msgspec.ValidationError:
-        raise NotBindable(f"{key!r} is no list") from None
+        raise NotBindable(f"{key!r} is not a list") from None
     values[key] = Raw(msgspec.json.encode(items))
     return len(items)
 
@@ -100,7 +107,7 @@ def _whole(key: str, value: Any) -> int:
     if isinstance(value, str) and re.fullmatch(r"-?\d{1,39}", value):
         return int(value)
     if isinstance(value, bool) or not isinstance(value, int):
-        raise NotBindable(f"{key!r}: {str(value)[:60]!r} is no whole number")
+        raise NotBindable(f"{key!r}: {str(value)[:60]!r} is not a whole number")
     return value
 
 

@@ -73,7 +73,7 @@ class S3Object:
         self._versioned = False
 
     async def test(self) -> None:
-        """Find out, on an object beside this one, whether the store refuses what it is to refuse.
+        """Check on a probe object that the store honours conditional writes.
 
         A store that does not know the conditions would ignore them, write all the same, and lose the fence.
         Raises :class:`ConfigurationError`, :class:`ResourceUnavailable`.
@@ -110,7 +110,7 @@ class S3Object:
         if reply.status in (200, 501):
             (header,) = condition
             raise ConfigurationError(
-                f"resource {self._name!r}: {self._url} does not keep to {header} when an object is put, so it cannot "
+                f"resource {self._name!r}: {self._url} does not honour {header} when an object is put, so it cannot "
                 "hold a fence",
                 next_step="use a store that has conditional writes",
             )
@@ -181,14 +181,14 @@ class S3Object:
             raise AnswerLost(str(error)) from error
 
     def _unreachable(self, what: str, error: Exception) -> ResourceUnavailable:
-        return unavailable(self._name, f"{self._url} {what}: {error}", "check the store and the way to it")
+        return unavailable(self._name, f"{self._url} {what}: {error}", "check the store and the network")
 
     def _unavailable(self, reply: Reply, hint: str = "") -> ResourceUnavailable:
         message = _MESSAGE.search(reply.body)
         why = f"{reply.status} {_code(reply)} {message[1].decode(errors='replace') if message else ''}".rstrip()
         return ResourceUnavailable(
             f"resource {self._name!r}: {self._url} refuses: {why}{hint}",
-            next_step="nothing: it is tried again"
+            next_step="none needed: it is retried"
             if reply.status == 429
             else "check bucket, region, credentials and the clock of this machine",
             outcome=Outcome.RETRY,

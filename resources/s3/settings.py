@@ -9,26 +9,16 @@ from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.settings import DURATION, NAME, TEXT, setting, size
-from ..common.shared_settings import STEPS, VARIABLE, BoundedLedgerSettings, http_url
+from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
 from .adapter import Credentials, S3Place, S3Resource
 from .audit import read_ledger
 from .effect import S3Effect, Step
 
 
-@dataclass(frozen=True)
-class EffectSettings(S3Effect):
-    steps: tuple[tuple[str, ...], ...] = setting(
-        "steps",
-        STEPS,
-        'changes to the values in the object, applied atomically: ["set", key, value], ["append", key, value], '
-        '["add", key, number], ["at-least", key, number], ["delete", key]; {names} are fields of the payload',
-    )
-
-
 @dataclass(frozen=True, kw_only=True)
 class Settings(BoundedLedgerSettings):
     kind = S3Resource.kind
-    effect_type = EffectSettings
+    effect_type = S3Effect
     guarantee = Guarantee.FENCED
     library = "httpx"
 
@@ -73,7 +63,7 @@ class Settings(BoundedLedgerSettings):
             answer_ns=self.answer_timeout_ns,
         )
 
-    def compile(self, name: str, effect: EffectSettings) -> object:
+    def compile(self, name: str, effect: S3Effect) -> object:
         return [Step(self.name, name, words) for words in effect.steps]
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:

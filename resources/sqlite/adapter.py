@@ -119,7 +119,7 @@ class SqliteResource(LedgerAdapter):
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         return await self._thread.call(self._forget, token, holder, below, limit)
 
-    # -- modes (``effects.modes.ModalResource``) -----------------------------------------------------
+    # -- modes (``raft.ports.ModalResource``) -----------------------------------------------------
 
     @property
     def mode_seen(self) -> ModeReport:
@@ -274,11 +274,11 @@ class SqliteResource(LedgerAdapter):
                 yield connection, stored, newest
 
     def _check_claimed(self) -> None:
-        """A file that took the place of the one in use must be claimed again first (rule 5)."""
+        """A file that replaced the one in use must be claimed first."""
         if self._connection.generation > max(self._claimed_generation, 1):
             raise ResourceUnavailable(
                 f"resource {self.name!r}: its file was replaced, and has not been claimed since",
-                next_step="nothing: it is claimed again before it is used",
+                next_step="none needed: it is claimed again before use",
                 outcome=Outcome.RETRY,
             )
 

@@ -35,7 +35,7 @@ _UNENFORCED_KEYS = """SELECT DISTINCT name FROM sqlite_master, pragma_foreign_ke
 
 
 class SqliteConnection:
-    """``transaction`` is the way in: one ``BEGIN IMMEDIATE``, on the file that the path names now."""
+    """Use it through ``transaction``, which also checks that the file has not been replaced."""
 
     def __init__(self, name: str, path: Path, *, schema: str, busy_timeout_ms: int, foreign_keys: bool = False) -> None:
         self._name = name
@@ -65,7 +65,7 @@ class SqliteConnection:
             raise misconfigured(
                 self._name, f"the directory {self._path.parent} does not exist", f"mkdir -p {self._path.parent}"
             )
-        # Never made anew once it was there: an empty ledger has forgotten its fence (rule 5).
+        # Never made anew once it was there: an empty ledger has forgotten its fence.
         uri = f"file:{quote(str(self._path))}?mode={'rwc' if create else 'rw'}"
         try:
             connection = sqlite3.connect(uri, uri=True, isolation_level=None, timeout=self._busy_timeout_ms / 1000)
@@ -169,7 +169,7 @@ class SqliteConnection:
         applied and ``unknown`` where the commit itself failed, and :class:`BatchRefused`.
         """
         connection = self.open(create=False)
-        what, committing = "gives no write lock" if write else "cannot be read", False
+        what, committing = "cannot get the write lock" if write else "cannot be read", False
         try:
             connection.execute("BEGIN IMMEDIATE" if write else "BEGIN")
             what = "fails"
@@ -196,7 +196,7 @@ class SqliteConnection:
         except OSError as error:
             raise ResourceUnavailable(
                 f"resource {self._name!r}: {self._path} is gone: {error.strerror}",
-                next_step="put it back; a new and empty file would have forgotten every fence and operation",
+                next_step="restore it; an empty file would lose every fence and operation",
                 outcome=Outcome.RETRY,
             ) from error
         return status.st_dev, status.st_ino
@@ -205,7 +205,7 @@ class SqliteConnection:
         if self._file_now() != self._file:
             raise ResourceUnavailable(
                 f"resource {self._name!r}: {self._path} is no longer the file that was opened",
-                next_step="nothing: it is opened again, and claimed before it is used",
+                next_step="none needed: it is reopened and claimed before use",
                 outcome=Outcome.RETRY,
             )
 

@@ -11,6 +11,7 @@ from typing import Any
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ..common.errors import unusable
+from ..common.settings import PAUSE, SQL, setting
 from ..common.sql_values import parameters_of, result_of
 from .guard import GUARD_PREFIX
 from .tables import TABLE_PREFIX
@@ -31,8 +32,8 @@ class SqliteEffect:
     ``think_ns`` is a declared pause before the transaction, for demonstrations, in nanoseconds.
     """
 
-    sql: str
-    think_ns: int = 0
+    sql: str = setting("sql", SQL, "one statement; :names are fields of the payload")
+    think_ns: int = setting("think", PAUSE, "declared pause before the write, for demonstrations", default=0)
 
 
 class TableMissing(Exception):

@@ -1,10 +1,10 @@
-"""Writes without a token, as a SQLite database can see them: triggers on the tables that effects write to.
+"""Detects writes without a token, using triggers on the tables that effects write to.
 
 Inside its own transaction, behind the fence, fencepost puts a row into ``fencepost_pass`` and takes it out before the
 commit. SQLite lets nobody see what another connection has not committed, so a trigger that finds no such row runs in a
 transaction that passed no fence, of whatever program. It then counts the row that is written, or refuses it.
 
-It is made for programs that were forgotten, not for enemies: whoever may write to the file may drop a trigger.
+This catches forgotten programs, not attackers, who could drop the triggers.
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ from ...raft.ports import OFF, FenceMode, ModeReport
 from .tables import TABLE_PREFIX
 
 FORMAT = 2
-"""Of a file that is looked at. A version that knows nothing of it would be refused at each write, and says so at the
-start instead."""
+"""The format once a mode is set. Older versions then refuse to start instead of failing at each write."""
 
 GUARD_PREFIX = f"{TABLE_PREFIX}guard_"
 
@@ -92,7 +91,7 @@ class Guard:
         self._stands_for = None
 
     def forget(self) -> None:
-        """Look anew whether the guards stand: at a claim, on another file, after a transaction that was undone."""
+        """Check the guards again at the next transaction."""
         self._stands_for = None
 
     def enter(self, connection: sqlite3.Connection, tables: frozenset[str]) -> bool:

@@ -14,21 +14,15 @@ from ...raft.ports import Guarantee, Resource
 from ..common.audit import read_ledger
 from ..common.ledger import Ledger
 from ..common.registration import Finding, ResourceSettings
-from ..common.settings import BOOL, DURATION, PATH, PAUSE, SQL, count, setting
+from ..common.settings import BOOL, DURATION, PATH, SQL, count, setting
 from .adapter import STATEMENT_NS, SqliteResource
 from .effect import SqliteEffect, Statement, TableMissing
-
-
-@dataclass(frozen=True)
-class EffectSettings(SqliteEffect):
-    sql: str = setting("sql", SQL, "one statement; :names are fields of the payload")
-    think_ns: int = setting("think", PAUSE, "declared pause before the write, for demonstrations", default=0)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Settings(ResourceSettings):
     kind = SqliteResource.kind
-    effect_type = EffectSettings
+    effect_type = SqliteEffect
     guarantee = Guarantee.FENCED
     compared = ("schema",)
 

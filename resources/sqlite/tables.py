@@ -9,7 +9,7 @@ from __future__ import annotations
 TABLE_PREFIX = "fencepost_"
 
 SCHEMA_VERSION = 1
-"""Of a file in which nobody looks for writes without a token; ``sqlite_guard.FORMAT`` of one where somebody does."""
+"""The format while no mode is set; see ``guard.FORMAT``."""
 
 SCHEMA = (
     """CREATE TABLE IF NOT EXISTS fencepost_fence (
@@ -102,9 +102,8 @@ _INSERT = """INSERT INTO fencepost_operations (
         resource, incarnation, term, holder, applied_ns, operation_id, digest, effect, lane, log_index, attempt, result
     ) SELECT ?, ?, ?, ?, ?, * FROM (VALUES {})"""
 WRITE_OPERATIONS = [(count, _INSERT.format(", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * count))) for count in (64, 16, 4, 1)]
-"""One statement for many rows, by how many. The sqlite3 module lets go of the interpreter at every
-statement, and gets it back only when the node's loop has had its turn: a statement a row would make a
-transaction as long as the node is busy. Few sizes, so that all of them stay prepared."""
+"""Multi-row inserts by row count. sqlite3 releases the GIL at every statement and then waits for the node's loop, so
+one statement per row is slow on a busy node. There are few sizes, so that all stay prepared."""
 
 READ_OLDEST = """SELECT accepted, resource = ? AND incarnation = ?, log_index FROM fencepost_operations
     WHERE accepted > ? ORDER BY accepted LIMIT ?"""

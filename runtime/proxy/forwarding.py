@@ -1,9 +1,8 @@
-"""What a proxy does with one request: let it pass, refuse it, answer it from memory, or say that nobody knows.
+"""Handles one request: forwards it, refuses it, replays its response, or reports an unknown outcome.
 
-The order: mark durably, send, keep the answer durably, answer. A request is sent at most once, unless the API
-recognises its key. A token that rises waits until everything under way with a lower one has ended: so at the API, too,
-nothing of a former leader comes after something of its successor, except what the API itself goes on with after the
-proxy has given up on an answer.
+The order is: mark durably, send, store the response durably, respond. A request is sent at most once unless the
+API recognises its key. A higher token waits for requests in flight with lower ones, so a deposed leader's request
+cannot follow its successor's, unless the API continues one that the proxy has timed out.
 """
 
 from __future__ import annotations
@@ -56,8 +55,8 @@ _HOP_BY_HOP = frozenset(
 )
 _DROPPED_FROM_ANSWERS = _HOP_BY_HOP | {"content-type", "date", "server", PROXY_HEADER.lower()}
 _KEPT = frozenset({"authorization", "content-type", "content-encoding", "idempotency-key"})
-"""What no caller can have taken out on the way by naming it in Connection: the API would see another request."""
-_NO_ANSWER = "it was sent, and no whole answer came: the API may have done it, or may be doing it still"
+"""Headers that a caller cannot remove by naming them in Connection: that would change the request."""
+_NO_ANSWER = "it was sent, but no complete response arrived: the API may have executed it, or still may"
 
 
 class FencedProxy:
@@ -78,7 +77,7 @@ class FencedProxy:
         self._stopping = False
 
     async def drain(self, within_s: float) -> None:
-        """Take no more changes, and let those under way be answered: cut off, each would be in doubt for ever."""
+        """Refuse new writes and finish those in flight, which would otherwise stay in doubt."""
         self._stopping = True
         if self._under_way:
             await asyncio.wait(self._under_way, timeout=within_s)
@@ -118,7 +117,7 @@ class FencedProxy:
         if what == ("POST", "claim"):
             bearer = _bearer(request)
             if bearer is None:
-                raise TokenMissing("a claim shows a token")
+                raise TokenMissing("a claim needs a token")
             before = await self._durably(lambda: self._marks.claim(bearer, time.time_ns()))
             await self._after_lower(bearer.token)
             counts = await self._durably(self._marks.counts)
@@ -133,7 +132,7 @@ class FencedProxy:
                     "previous_holder": "" if previous is None else previous.holder,
                 }
             )
-        raise NotFound(f"here are GET {OWN_PATH}status and POST {OWN_PATH}claim")
+        raise NotFound(f"the proxy serves GET {OWN_PATH}status and POST {OWN_PATH}claim")
 
     async def _pass(self, request: HttpRequest) -> HttpAnswer:
         """A request that is not fenced. Nothing of it is kept."""
@@ -147,12 +146,12 @@ class FencedProxy:
 
     async def _change(self, request: HttpRequest) -> HttpAnswer:
         if self._stopping:
-            raise ResourceUnavailable("the proxy is being stopped", next_step="ask again with the same id")
+            raise ResourceUnavailable("the proxy is being stopped", next_step="retry with the same id")
         bearer = _bearer(request)
         if bearer is None:
             if self._marks.mode is FenceMode.ENFORCE:
                 raise TokenMissing(
-                    f"{request.method} changes something, and shows no token",
+                    f"{request.method} needs a token",
                     next_step="send X-Fencepost-Cluster, X-Fencepost-Token, X-Fencepost-Holder and Idempotency-Key",
                 )
             await self._durably(lambda: self._marks.unfenced(time.time_ns()))
@@ -175,7 +174,7 @@ class FencedProxy:
         if isinstance(mark, Stored):
             return _answer_of(mark, replayed=True)
         if mark is MarkState.MARKED and operation_id in self._sent:
-            raise Busy(f"{operation_id!r} is under way", next_step="ask again with the same id")
+            raise Busy(f"{operation_id!r} is under way", next_step="retry with the same id")
         if mark is not None:
             raise OutcomeUnknown(
                 f"{operation_id!r} was sent before, and its answer never arrived: it is not sent again",
@@ -217,11 +216,10 @@ class FencedProxy:
         except sqlite3.Error as error:
             # It stays marked, and nobody has it under way: in doubt for whoever asks next.
             _LOG.error("mark not settled", operation=operation_id, error=str(error))
-            raise OutcomeUnknown(f"what became of {operation_id!r} could not be kept: {error}") from error
+            raise OutcomeUnknown(f"the outcome of {operation_id!r} could not be stored: {error}") from error
 
     async def _after_lower(self, token: FencingToken) -> None:
-        """What is under way with a lower token has been answered or given up. Whatever comes after this is refused: the
-        fence stands higher already. Bounded, as each of them is."""
+        """Wait for requests in flight with lower tokens. Each has a timeout, and the fence refuses new ones."""
         lower = [done for done, each in self._under_way.items() if each < token]
         if lower:
             await asyncio.wait(lower)
@@ -307,7 +305,7 @@ def _operation_id(request: HttpRequest) -> str:
     if len(value) >= 2 and value[0] == value[-1] == '"':
         value = value[1:-1].replace('\\"', '"').replace("\\\\", "\\")
     if not 0 < len(value) <= 512:
-        raise CommandInvalid("a request with a token has an Idempotency-Key of 1 to 512 characters")
+        raise CommandInvalid("a request with a token needs an Idempotency-Key of 1 to 512 characters")
     return value
 
 

@@ -61,10 +61,10 @@ _SCHEMA = (
 
 class MarkState(StrEnum):
     MARKED = "marked"
-    """It was let through, and has no answer yet."""
+    """Forwarded, and awaiting the response."""
     ANSWERED = "answered"
     DOUBT = "doubt"
-    """It was let through, and nobody will ever hear of the answer."""
+    """Forwarded, and the response is lost."""
 
 
 class Stored(NamedTuple):
@@ -76,7 +76,7 @@ class Stored(NamedTuple):
 
 
 class Bearer(NamedTuple):
-    """Who asks: what a request shows of its token."""
+    """The token headers of a request."""
 
     cluster: str
     token: FencingToken
@@ -234,7 +234,7 @@ class Marks:
         )
 
     def released(self, operation_id: str) -> None:
-        """It was certainly not done this time. If it never was sent before, it is as if it had never been asked for."""
+        """This attempt was not executed. The operation is forgotten unless it was sent before."""
         self._connection.execute("DELETE FROM proxy_operations WHERE operation_id = ? AND sent = 1", (operation_id,))
         self.lost(operation_id)
 
@@ -281,7 +281,7 @@ class Marks:
         return StoredFence(self._resource, self._cluster, FencingToken(row[0], row[1]), row[2])
 
     def _pass(self, stored: StoredFence | None, bearer: Bearer, now_ns: int, *, strictly: bool) -> None:
-        """Compare and advance. Observing, a token that is too low is let pass, and counted; another cluster's never."""
+        """Check and raise the fence. Observing counts a stale token and lets it pass, but never another cluster's."""
         known = stored or StoredFence(self._resource, self._cluster, FencingToken(0, 0), "")
         try:
             rises = check_fence(self._resource, known, bearer.cluster, bearer.token, bearer.holder)

@@ -30,12 +30,12 @@ _S = 1_000_000_000
 class ProxySettings:
     """One proxy in front of one API. Durations are nanoseconds."""
 
-    listen: str = setting("listen", ADDRESS, "host:port on which requests are taken")
+    listen: str = setting("listen", ADDRESS, "host:port to listen on")
     upstream: str = setting("upstream", TEXT, "https://host/path of the API; every path is added to it")
     # A field specifier, and no value that instances would share.
     fence: Path = setting("fence", PATH, "the SQLite file that stores this API's fence and operations")  # noqa: RUF009
     cluster: str = setting("cluster", NAME, "the id of the only cluster whose tokens are compared")
-    resource: str = setting("resource", NAME, "a name for the API, for what is logged and answered", default="api")
+    resource: str = setting("resource", NAME, "the API's name in logs and responses", default="api")
     mode_name: str = setting(
         "mode",
         choice(FenceMode.OBSERVE.value, FenceMode.ENFORCE.value),
@@ -45,7 +45,7 @@ class ProxySettings:
     upstream_keyed: bool = setting(
         "upstream_keyed",
         BOOL,
-        "whether the API recognises the Idempotency-Key: only then is a request sent again whose answer was missed",
+        "whether the API recognises the Idempotency-Key: only then is a request resent after a lost response",
         default=False,
     )
     horizon_ns: int = setting(
@@ -57,7 +57,7 @@ class ProxySettings:
     authorization_env: str = setting(
         "authorization_env",
         VARIABLE,
-        "the environment variable with the Authorization header for the API, where callers are not to know it",
+        "the environment variable with the Authorization header for the API, if callers should not have it",
         default="",
     )
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * _S)

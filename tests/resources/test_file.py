@@ -151,7 +151,7 @@ async def test_lines_that_somebody_else_wrote_hold_a_command_up(folder: Path, ru
         file.write("foreign\n")
     outcome = await run([["append", "log", "two"]], {})
     assert outcome.status is AttemptStatus.NOT_ATTEMPTED
-    assert "somebody else writes to it" in outcome.error
+    assert "another program writes to it" in outcome.error
     assert (folder / "log").read_text() == "one\nforeign\n"
 
 

@@ -263,7 +263,7 @@ async def test_it_promises_no_more_than_the_server_keeps(restartable: PostgresSe
     resource = PostgresSubject(restartable).node()
     await resource.open()
     assert resource.guarantee is Guarantee.KEYED
-    assert resource.guarantee_reason == "the server runs with fsync off: a crash of its machine may undo what it said"
+    assert resource.guarantee_reason == "the server runs with fsync off: a machine crash may lose committed writes"
     restartable.restart()
     # It is asked again at every new connection.
     with pytest.raises(ResourceUnavailable):

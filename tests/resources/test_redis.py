@@ -247,7 +247,7 @@ async def test_an_effect_whose_last_command_fails_leaves_nothing(redis: RedisSer
     for words in PREPARED:
         redis.call(*words)
     before = everything(redis)
-    # A set is no list: the last command is refused, after the first took effect, twice.
+    # A set is not a list: the last command is refused, after the first took effect, twice.
     effects = {"bad": [first, first, ["LPUSH", "set", "x"]], "credit": [first]}
     bad, good = await run(redis, effects, attempt("bad", 1, effect="bad"), attempt("good", 2))
     assert (bad.status, good.status) == (FAILED, SUCCEEDED)

@@ -524,7 +524,7 @@ async def test_a_resource_is_told_of_another_cluster_and_of_what_is_no_proxy(pro
             await stranger.claim(FencingToken(1, 1), "n1")
         with pytest.raises(ResourceUnavailable):
             await direct.claim(FencingToken(1, 1), "n1")
-        with pytest.raises(ResourceUnavailable, match="is no fencepost proxy's"):
+        with pytest.raises(ResourceUnavailable, match="is not a fencepost proxy"):
             await direct.mode()
     finally:
         for resource in (stranger, direct):

@@ -16,7 +16,7 @@ import pytest
 
 from fencepost.jepsen.cluster import servers
 
-from .program import require, running
+from .program import require, running, shared
 
 
 def postgres_programs() -> Path | None:
@@ -100,10 +100,8 @@ def pgbouncer(server: PostgresServer, reset: str) -> Iterator[str]:
 
 
 @pytest.fixture(scope="session")
-def postgres_server() -> Iterator[PostgresServer]:
-    """One for the run; :func:`postgres` gives it empty to each test."""
-    with running(PostgresServer) as server:
-        yield server
+def postgres_server(pytestconfig) -> PostgresServer:
+    return shared(PostgresServer, pytestconfig)
 
 
 @pytest.fixture

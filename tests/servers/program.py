@@ -2,7 +2,8 @@
 
 import os
 import tempfile
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -41,3 +42,11 @@ def running(server_class, *arguments):
     """A started server in a folder of its own."""
     with shared_folder() as folder, server_class(folder, *arguments) as server:
         yield server
+
+
+@cache
+def shared(server_class, config):
+    """One server for the whole run. A session fixture alone would start one for each module that imports it."""
+    stack = ExitStack()
+    config.add_cleanup(stack.close)
+    return stack.enter_context(running(server_class))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -10,7 +9,7 @@ from redis import Redis, RedisError
 
 from fencepost.jepsen.cluster.servers import Server
 
-from .program import require, running
+from .program import require, shared
 
 
 class RedisServer(Server):
@@ -51,10 +50,8 @@ class RedisServer(Server):
 
 
 @pytest.fixture(scope="session")
-def redis_server() -> Iterator[RedisServer]:
-    """One for the run; :func:`redis` gives it empty to each test."""
-    with running(RedisServer) as server:
-        yield server
+def redis_server(pytestconfig) -> RedisServer:
+    return shared(RedisServer, pytestconfig)
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 
 from fencepost.jepsen.cluster.servers import Server
 
-from .program import running
+from .program import shared
 
 PROGRAM = Path(__file__).with_name("s3_program.py")
 
@@ -40,10 +39,8 @@ class S3Server(Server):
 
 
 @pytest.fixture(scope="session")
-def s3_server() -> Iterator[S3Server]:
-    """One for the run; :func:`s3` gives it empty to each test."""
-    with running(S3Server) as server:
-        yield server
+def s3_server(pytestconfig) -> S3Server:
+    return shared(S3Server, pytestconfig)
 
 
 @pytest.fixture
