@@ -8,8 +8,11 @@ import pytest
 
 from fencepost.raft.ports import FenceMode
 
+from ..servers.program import memory_path
 from .contract import FencedContract
 from .subjects import MemorySubject, SqliteSubject
+
+__all__ = ["memory_path"]
 
 
 class TestMemory(FencedContract):
@@ -20,19 +23,19 @@ class TestMemory(FencedContract):
 
 class TestSqlite(FencedContract):
     @pytest.fixture
-    def subject(self, tmp_path: Path) -> SqliteSubject:
-        return SqliteSubject(tmp_path)
+    def subject(self, memory_path: Path) -> SqliteSubject:
+        return SqliteSubject(memory_path)
 
 
 class TestSqliteObserving(FencedContract):
     @pytest.fixture
-    def subject(self, tmp_path: Path) -> SqliteSubject:
-        return SqliteSubject(tmp_path).guarded(FenceMode.OBSERVE)
+    def subject(self, memory_path: Path) -> SqliteSubject:
+        return SqliteSubject(memory_path).guarded(FenceMode.OBSERVE)
 
 
 class TestSqliteEnforcing(FencedContract):
     """Nothing that passes the fence is refused for it."""
 
     @pytest.fixture
-    def subject(self, tmp_path: Path) -> SqliteSubject:
-        return SqliteSubject(tmp_path).guarded(FenceMode.ENFORCE)
+    def subject(self, memory_path: Path) -> SqliteSubject:
+        return SqliteSubject(memory_path).guarded(FenceMode.ENFORCE)

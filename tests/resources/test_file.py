@@ -180,7 +180,7 @@ async def test_a_folder_put_back_to_an_earlier_state_has_to_be_claimed_again(tmp
     before = state.read_bytes()
     await resource.claim(token(2), "n1")
     state.write_bytes(before)
-    with pytest.raises(ResourceUnavailable, match="put back to an earlier state"):
+    with pytest.raises(ResourceUnavailable, match="restored to an earlier state"):
         await resource.execute(token(2), "n1", [attempt("a")])
     assert await resource.claim(token(2), "n1") is not None
     (outcome,) = await resource.execute(token(2), "n1", [attempt("a")])

@@ -6,11 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from ..servers.program import memory_path
 from .contract import FencedContract
 from .file_subjects import FileSubject
+
+__all__ = ["memory_path"]
 
 
 class TestFile(FencedContract):
     @pytest.fixture
-    def subject(self, tmp_path: Path) -> FileSubject:
-        return FileSubject(tmp_path)
+    def subject(self, memory_path: Path) -> FileSubject:
+        return FileSubject(memory_path)

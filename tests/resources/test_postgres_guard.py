@@ -272,7 +272,7 @@ async def test_nobody_passes_the_fence_while_a_shown_token_is_written_with(ledge
 
 
 async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
-    with pytest.raises(ModeRefused, match="nobody knows yet"):
+    with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
     assert ledger.beside("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
     await ledger.to(FenceMode.OBSERVE)

@@ -103,6 +103,7 @@ async def test_a_batch_reads_what_is_its_own_of_a_ledger_that_nobody_has_counted
         ("FORGET_LANES", "cut AS MATERIALIZED", "cut AS", (Dedupe.ORDERED_LANE, FEW_LANES)),
     ],
 )
+@pytest.mark.endure
 async def test_the_count_tells_a_plan_that_reads_the_whole_ledger(
     postgres: PostgresServer,
     monkeypatch: pytest.MonkeyPatch,

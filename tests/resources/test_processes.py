@@ -196,6 +196,7 @@ def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.endure
 def test_killed_at_any_moment(leaders: Leaders, seed: int) -> None:
     """Leader after leader, each killed after a few answers: what was answered is there, nothing twice."""
     chance = random.Random(seed)

@@ -293,7 +293,7 @@ async def test_a_result_that_is_too_large_is_not_kept_and_the_effect_stands(redi
 
 @pytest.mark.parametrize(
     ("payload", "says"),
-    [({}, "has no 'account'"), ({"account": None}, "'account' is null"), ([1], "no object"), (b"x", "not JSON")],
+    [({}, "has no 'account'"), ({"account": None}, "'account' is null"), ([1], "not an object"), (b"x", "not JSON")],
 )
 async def test_a_payload_that_does_not_fit_fails_alone(redis: RedisServer, payload: Any, says: str) -> None:
     effects = {"credit": [["INCR", "account:{account}"]]}

@@ -76,7 +76,7 @@ async def test_an_object_that_is_gone_has_to_be_claimed_again(s3: S3Server) -> N
     await resource.open()
     await resource.claim(token(2), "n1")
     s3.call("DELETE", "/bucket/fencepost/ledger.json")
-    with pytest.raises(ResourceUnavailable, match="put back to an earlier state"):
+    with pytest.raises(ResourceUnavailable, match="restored to an earlier state"):
         await resource.execute(token(2), "n1", [attempt("a")])
     assert await resource.claim(token(2), "n1") is None
     (outcome,) = await resource.execute(token(2), "n1", [attempt("a")])
@@ -215,7 +215,7 @@ async def test_a_store_that_ignores_conditions_is_found_out(scripted, answers, c
         {},
         b"",
     )
-    with pytest.raises(ConfigurationError, match=f"does not keep to {condition} "):
+    with pytest.raises(ConfigurationError, match=f"does not honour {condition} "):
         await claim_at(scripted)
 
 

@@ -141,7 +141,7 @@ async def test_a_payload_that_is_no_json_can_be_stored_whole(open_ledger: Open) 
     [
         ({"cents": 1}, r"no 'account', which the SQL needs as :account \(it has cents\)"),
         ({}, "it has no keys"),
-        (["account"], "no object: list"),
+        (["account"], "not an object: list"),
         (b"{", "not JSON"),
         (b"\xff", "not JSON"),
         ({"account": "a", "cents": 1 << 63}, "does not fit into 64 bits"),
@@ -356,7 +356,7 @@ async def test_a_lock_of_somebody_else_is_waited_for_and_then_reported(open_ledg
     resource = await open_ledger()
     with locked(path):
         for call in (lambda: run(resource, {"account": "a", "cents": 1}), lambda: resource.claim(token(1), "n1")):
-            with pytest.raises(ResourceUnavailable, match="no write lock after 50 ms") as caught:
+            with pytest.raises(ResourceUnavailable, match="write lock after 50 ms") as caught:
                 await call()
             assert caught.value.outcome is Outcome.RETRY
         assert await resource.fence() is None, "reading needs no lock"
@@ -417,7 +417,7 @@ async def test_a_file_put_back_in_place_must_be_claimed_first(open_ledger: Open,
         source.backup(backup)
         await resource.claim(token(2), "n1")
         backup.backup(source)
-    with pytest.raises(ResourceUnavailable, match="put back to an earlier state"):
+    with pytest.raises(ResourceUnavailable, match="restored to an earlier state"):
         await resource.execute(token(2), "n1", [attempt_of({"account": "a", "cents": 1}, effect="run")])
     assert await resource.claim(token(2), "n1") == Fence(token(1), "n1")
     (outcome,) = await resource.execute(token(2), "n1", [attempt_of({"account": "a", "cents": 1}, effect="run")])

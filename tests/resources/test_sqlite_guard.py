@@ -139,7 +139,7 @@ async def test_the_pass_is_seen_by_nobody_else_and_never_stays(ledger: Ledger) -
 
 
 async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
-    with pytest.raises(ModeRefused, match="nobody knows yet"):
+    with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
     await ledger.to(FenceMode.OBSERVE)
     with pytest.raises(ModeRefused, match="observed for only 0 s, and 86400 s"):

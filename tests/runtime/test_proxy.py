@@ -482,7 +482,7 @@ async def test_a_resource_tells_the_mode_of_its_proxy_and_where_it_is_changed(
         assert await resource.set_mode(FencingToken(1, 2), "n2", observe, 0) == report
         with pytest.raises(ModeRefused, match="the last write without a token was"):
             await resource.set_mode(FencingToken(1, 2), "n2", enforce, 3600 * 10**9)
-        with pytest.raises(ModeRefused, match="its proxy has its mode from its own file") as refused:
+        with pytest.raises(ModeRefused, match="a proxy takes its mode from its own file") as refused:
             await resource.set_mode(FencingToken(1, 2), "n2", enforce, 0)
         assert 'mode = "enforce" under [proxy]' in refused.value.next_step
         with pytest.raises(StaleLeader):

@@ -50,3 +50,10 @@ def shared(server_class, config):
     stack = ExitStack()
     config.add_cleanup(stack.close)
     return stack.enter_context(running(server_class))
+
+
+@pytest.fixture
+def memory_path():
+    """Like ``tmp_path``, for tests that sync often and do not depend on the disk."""
+    with shared_folder() as folder:
+        yield folder
