@@ -163,8 +163,8 @@ def test_a_redis_resource_is_keyed_until_its_server_was_asked(tmp_path: Path) ->
         (POSTGRES.replace("INSERT INTO", "TRUNCATE"), "sql: .*it must be one statement that starts with INSERT"),
         (POSTGRES.replace("(:account, :cents)", "($1, $2)"), "sql: .*must have names"),
         (POSTGRES.replace("INTO entries", "INTO fencepost.fence"), "sql: .*the schema of the fence"),
-        (REDIS.replace("HINCRBY", "FLUSHALL"), "commands: .*FLUSHALL is none of the commands"),
-        (REDIS.replace("{cents}", "{cents"), "commands: .*a brace of its own is written twice"),
+        (REDIS.replace("HINCRBY", "FLUSHALL"), "commands: .*FLUSHALL is not a supported single-key command"),
+        (REDIS.replace("{cents}", "{cents"), "commands: .*double a brace"),
         (REDIS.replace('["HINCRBY", "account:{account}", "cents", "{cents}"]', '["DEL", "a", "b"]'), "takes one key"),
     ],
 )

@@ -131,7 +131,7 @@ def test_what_is_wrong_is_said(tmp_path: Path, text: str, says: list[str]) -> No
         ),
         (FILE.replace('"append"', '"prepend"'), r"files\.effects\.put\.steps: .*not one of write, append"),
         (S3.replace('"add"', '"increase"'), r"objects\.effects\.put\.steps: .*not one of set, append, add"),
-        (HTTP.replace('"/accounts', '"accounts'), r"api\.effects\.charge: .*is no path such as"),
+        (HTTP.replace('"/accounts', '"accounts'), r"api\.effects\.charge: .*is not a path such as"),
     ],
 )
 def test_what_can_never_work_is_found_without_asking_anybody(
