@@ -3,12 +3,12 @@
 #   make demo      the first five minutes: three processes, a frozen leader, a refused late write
 #   make test      the test suite
 #   make verify    style, types, import directions; writes nothing
-#   make fix       mends the style that can be mended by a program; regenerates docs/reference/
-#   make prove     whole clusters under faults, a thousand seeds and every planted fault; build/prove.json
-#   make endure    the long tests: kills and damage with real processes and files, many seeds
-#   make outbox    100,000 commands over three nodes that are killed and frozen, ten minutes; build/outbox.json
-#   make soak      the same as prove with new seeds, for an hour
-#   make bench     the log beside the bare disk; commands per second, beside another system
+#   make fix       format the code and regenerate docs/reference
+#   make prove     simulated clusters under faults: 1,000 seeds and every planted fault; build/prove.json
+#   make endure    the long tests, with real processes, servers and disks
+#   make outbox    100,000 commands on real nodes under faults, about ten minutes; build/outbox.json
+#   make soak      like prove, with new seeds for an hour
+#   make bench     the log against the raw disk, and throughput against etcd
 #   make coverage  the test suite with a report of what it does not reach
 
 PYTHON ?= python3
@@ -18,6 +18,9 @@ PIP := $(PY) -m pip --disable-pip-version-check --quiet
 ARGS ?=
 STORAGE_ARGS ?=
 OUTBOX_ARGS ?=
+
+# The tests start hundreds of processes, each of which would otherwise compile the source again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: demo test verify fix prove endure outbox soak bench coverage clean
 .DELETE_ON_ERROR:
