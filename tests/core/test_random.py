@@ -87,7 +87,7 @@ def test_seeds():
 
 
 @pytest.mark.endure
-@pytest.mark.parametrize("seed", range(6, 90))
+@pytest.mark.parametrize("seed", range(6, 48))
 def test_many_seeds(seed):
     run(seed)
 

@@ -19,7 +19,7 @@ RARE = {
     ),
     "a candidate's log is not compared": _DIVERGED,
     "logs are compared by length before term": _DIVERGED,
-    "the previous entry's term is not compared": _DIVERGED,
+    "the previous entry's term is not compared": Focus(hard_state="figure-8"),
     "members are changed before the leader has committed in its term": Focus("membership.at-election", _SLOW_DISKS),
     "members are changed while another change is not committed": Focus("membership.add", _SLOW_LINKS),
     "new voters need not have caught up nor be there": Focus("membership.absent"),
