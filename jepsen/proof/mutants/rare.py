@@ -10,6 +10,8 @@ _REPEATS = Focus("resource.answers-lost", {"resources": "ledger", "think_ms": 10
 _CANCELS = Focus("resource.slow resource.answers-lost", {"resources": "keyed", "wishes": 1, "think_ms": 100})
 _DIVERGED = Focus("network.long-tail", {"snapshot_entries": 0, "window_entries": 2}, "long-old-suffix")
 _FAILED_SYNCS = Focus("disk.sync-fails disk.power-cut", {"snapshot_entries": 0, "segment_kib": 256})
+_POWER_CUTS = Focus("disk.power-cut", {"segment_kib": 4, "snapshot_entries": 8})
+_FAILING_LANES = Focus("clients.burst", {"failing": 0.3})
 _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout_ms": 1500, "stall_bound_ms": 1000}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
 
@@ -24,6 +26,19 @@ RARE = {
     "members are changed while another change is not committed": Focus("membership.add", _SLOW_LINKS),
     "new voters need not have caught up nor be there": Focus("membership.absent"),
     "a received snapshot keeps a log that conflicts with it": Focus(hard_state="snapshot-conflicting-suffix"),
+    "a snapshot is labelled with the newest configuration": Focus(
+        "membership.replace", {"snapshot_entries": 1, **_SLOW_LINKS}
+    ),
+    "a follower forgets how much of a snapshot it has": Focus(
+        "membership.add", {"snapshot_entries": 8, "retained_entries": 0, "chunk_bytes": 300}
+    ),
+    "a vote is not saved before the answer": Focus("process.contest", {"pre_vote": 0}, "long-old-suffix", nodes=5),
+    "entries of old terms are committed by counting": Focus(
+        "process.step-down", {"append_bytes_max": 64, "think_ms": 100, **_SLOW_LINKS}
+    ),
+    "a transfer is never given up": Focus(
+        "membership.transfer network.loss clients.read-at-old-leader", {"election_timeout_ms": 2400}
+    ),
     "a late refusal is taken for a loss": Focus("network.reordering network.duplication", {"in_flight_max": 64}),
     "a snapshot is taken on the way to its index": Focus(
         "process.kill", {"snapshot_entries": 4, "window_entries": 2}, "high-term-isolated"
@@ -32,7 +47,12 @@ RARE = {
     "reads are answered before the leader has committed in its term": Focus("clients.read-at-election", _SLOW_LINKS),
     "a failed sync is taken for done": _FAILED_SYNCS,
     "the cache is believed after a failed sync": _FAILED_SYNCS,
-    "a name is not synced": Focus("disk.power-cut", {"segment_kib": 4}),
+    "a failed sync is forgotten": _FAILED_SYNCS,
+    "damage is taken for a torn write": Focus("disk.rot"),
+    "the checksum of a body is not compared": Focus("disk.rot"),
+    "a record is not synced": _POWER_CUTS,
+    "a snapshot is not synced before it gets its name": _POWER_CUTS,
+    "a name is not synced": _POWER_CUTS,
     "what a truncation has deleted is read back": _DIVERGED,
     "the checksum of a frame is not compared": Focus("network.corruption"),
     "a command that is known is taken in once more": Focus("clients.same-id", _SLOW_LINKS),
@@ -43,7 +63,8 @@ RARE = {
     ),
     "authority is never revoked": Focus("process.block-effects process.step-down"),
     "an effect that needs a committed dispatch does not wait for it": _KILLED,
-    "a failed head goes behind its lane": Focus("clients.burst", {"failing": 0.3}),
+    "a failed head goes behind its lane": _FAILING_LANES,
+    "what has failed in a lane does not hold up the rest of its batch": _FAILING_LANES,
     "a head in doubt is passed by": Focus("resource.zombie", _KILLED.settings),
     "no answer of a naked resource is taken for a failure that may be repeated": _LOST_ANSWERS,
     "a deadline is looked at by nobody": Focus("resource.down", {"wishes": 1, "think_ms": 100}),
