@@ -58,6 +58,7 @@ def test_a_file_that_is_no_history() -> None:
         "error HISTORY_INVALID: none.jsonl:1: field 'op' is missing",
         "  fencepost explain HISTORY_INVALID",
         "error HISTORY_INVALID: cannot read away.jsonl: No such file or directory",
+        "  see: fencepost explain HISTORY_INVALID",
     ]
     error = error_of(run("jepsen", "check", "none.jsonl", "-o", "json"))
     assert (error["code"], error["exit_code"], error["committed"]) == ("HISTORY_INVALID", 2, "no")

@@ -33,9 +33,7 @@ RARE = {
         "membership.add", {"snapshot_entries": 8, "retained_entries": 0, "chunk_bytes": 300}
     ),
     "a vote is not saved before the answer": Focus("process.contest", {"pre_vote": 0}, "long-old-suffix", nodes=5),
-    "entries of old terms are committed by counting": Focus(
-        "process.step-down", {"append_bytes_max": 64, "think_ms": 100, **_SLOW_LINKS}
-    ),
+    "entries of old terms are committed by counting": Focus("clients.read-at-election", hard_state="figure-8"),
     "a transfer is never given up": Focus(
         "membership.transfer network.loss clients.read-at-old-leader", {"election_timeout_ms": 2400}
     ),
