@@ -1,4 +1,4 @@
-"""What happens to clocks: the wall's are set, and all run fast or slow."""
+"""Clock faults: jumps of the wall clock, skew and drift."""
 
 from __future__ import annotations
 
@@ -24,9 +24,8 @@ def wrong(stage: Stage, name: str, by_days: int, for_ns: int) -> None:
 @kind("clock.skew", number("most_s", 1, 600), number("pick", 0, 999))
 def skew(stage: Stage, most_s: int, pick: int) -> None:
     """Every wall clock shows another time."""
-    most = most_s
     for place, host in enumerate(stage.world.hosts.values()):
-        host.jump((pick * (place + 1) * 7919 % (2 * most + 1) - most) * SECOND)
+        host.jump((pick * (place + 1) * 7919 % (2 * most_s + 1) - most_s) * SECOND)
 
 
 @kind("clock.rate", whom("leader", "any"), number("ppm", -4500, 4500), lasting(2000, 30_000))
