@@ -14,6 +14,7 @@ from typing import Any
 
 from ..raft import values
 from ..raft.core.options import SECOND
+from ..raft.effects.policy import RetryPolicy
 from ..raft.node.command_log import Lines
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
@@ -199,6 +200,10 @@ SECTIONS: dict[str, type] = {
     "outbox": OutboxConfiguration,
 }
 """The plain sections: the ones that flags and the environment can override key by key."""
+
+
+def retry_policy(resource: ResourceSettings) -> RetryPolicy:
+    return RetryPolicy(resource.max_attempts, resource.backoff_ns, resource.backoff_max_ns)
 
 
 def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any] | None = None) -> str:

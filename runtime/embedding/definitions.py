@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from ...raft.effects.policy import ActivationPolicy, RetryPolicy
@@ -52,10 +52,6 @@ class Attached:
     required: bool
     activation_timeout_s: float
     guarantee: Guarantee | None = None
-
-    def retry_policy(self, effects: Mapping[str, Effect[Any, Any]]) -> RetryPolicy:
-        own = {name: effect.retry for name, effect in effects.items() if effect.retry is not None}
-        return replace(self.retry.policy(), by_effect=own)
 
     def activation_policy(self) -> ActivationPolicy:
         return ActivationPolicy(self.required, int(self.activation_timeout_s * _S))

@@ -15,7 +15,7 @@ from ...raft.core.errors import ConfigurationError, NoLeader, NotFound, NotLeade
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.node.reads import Consistency
-from ..config import NodeConfiguration
+from ..config import NodeConfiguration, retry_policy
 from ..parts import Parts
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
@@ -350,10 +350,11 @@ def _with_outbox(parts: Parts, outbox: Outbox, configuration: NodeConfiguration)
     twice = sorted(set(resources) & set(configuration.resources))
     if twice:
         raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
+    configured = {name: retry_policy(each) for name, each in configuration.resources.items()}
     return replace(
         parts,
         resources=resources,
-        retry_policies=outbox.retry_policies(),
+        retry_policies=outbox.retry_policies(configured),
         activation_policies=outbox.activation_policies(),
         runtime=outbox.runtime,
         definitions=outbox.described(),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 from uuid import UUID
@@ -257,8 +258,13 @@ class Outbox:
                 )
         return resources
 
-    def retry_policies(self) -> dict[str, RetryPolicy]:
-        return {name: attached.retry_policy(self._effects.get(name, {})) for name, attached in self._attached.items()}
+    def retry_policies(self, configured: Mapping[str, RetryPolicy] | None = None) -> dict[str, RetryPolicy]:
+        """The policies of the attached and the ``configured`` resources, with each effect's override."""
+        policies = {**(configured or {}), **{name: each.retry.policy() for name, each in self._attached.items()}}
+        for name, policy in policies.items():
+            overrides = {each.name: each.retry for each in self._effects.get(name, {}).values() if each.retry}
+            policies[name] = replace(policy, by_effect=overrides)
+        return policies
 
     def activation_policies(self) -> dict[str, ActivationPolicy]:
         return {name: attached.activation_policy() for name, attached in self._attached.items()}

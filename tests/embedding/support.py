@@ -26,6 +26,7 @@ from fencepost import (
     TransferRefused,
 )
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.runtime.cluster_files import write_cluster
 from tests.waiting import eventually_async
 
 
@@ -132,6 +133,11 @@ class Embedded:
             peers={peer: address for peer, address in self.peers.items() if peer != name},
             **self.settings,
         )
+
+    def config_file(self, resources: str) -> Path:
+        """Write the configuration of a single node."""
+        write_cluster(self.folder, self.peers, cluster_id="embedded", definitions=resources)
+        return self.folder / "n1.toml"
 
     async def start(self, *names: str) -> None:
         for name in names or self.names:

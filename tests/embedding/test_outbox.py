@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -33,7 +34,7 @@ from fencepost import (
 from fencepost.raft.outbox.codec import Command
 from tests.waiting import eventually_async
 
-from .support import Embedded, Mail, Post, Sent, mailing
+from .support import Add, Counters, Embedded, Mail, Post, Sent, mailing
 
 
 class Row(TypedDict):
@@ -285,13 +286,14 @@ async def test_a_handler_that_blocks_holds_up_no_node(tmp_path: Path, elsewhere:
             term = node.status.term
             handle = await outbox.submit(send, Mail("held", 1))
             await handle.committed()
-            loop = node._alive.composed.loop
-            until = loop.now() + 2 * loop.raft.options.election_timeout
 
-            async def long_enough(until: int = until, loop: Any = loop) -> bool:
-                return bool(loop.now() > until)
+            async def blocked(post: Post = post) -> bool:
+                return bool(post.calls)
 
-            await eventually_async(long_enough, within_s=20, what="two election timeouts")
+            await eventually_async(blocked, within_s=20, what="the handler blocking")
+            assert (await node.propose(Add("a", 1))).result == 1
+            assert post.calls == [(handle.operation_id, 1)]
+            assert not post.sent
             assert await node.read(lambda: 1) == 1
             assert (node.status.role, node.status.term) == ("leader", term)
             post.gate.set()
@@ -318,22 +320,38 @@ async def test_resources_of_any_kind_are_attached(tmp_path: Path) -> None:
     database.close()
 
 
-@pytest.mark.endure
+async def test_a_declared_retry_overrides_the_configuration_file_for_that_effect(tmp_path, monkeypatch):
+    (tmp_path / "closed_bank.py").write_text(
+        "from fencepost import Retryable\ncalls = []\n"
+        "def call(context, payload):\n    calls.append(context.effect)\n    raise Retryable('closed')\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    cluster = Embedded(tmp_path / "cluster")
+    file = cluster.config_file(
+        '[resources.bank]\nkind = "python"\nhandler = "closed_bank:call"\nguarantee = "keyed"\n'
+        'max_attempts = 2\nbackoff = "1ms"\neffects = {pay = {}, refund = {}}\n'
+    )
+    outbox = Outbox()
+    pay = outbox.declare("pay", resource="bank", payload=int, retry=Retry(max_attempts=4, backoff_s=0.001))
+    refund = outbox.declare("refund", resource="bank", payload=int)
+    async with Node(file, outbox=outbox):
+        for effect in (pay, refund):
+            with pytest.raises(CommandFailed, match="dead"):
+                await (await outbox.submit(effect, 1)).result()
+    assert sys.modules.pop("closed_bank").calls == ["pay"] * 4 + ["refund"] * 2
+
+
 async def test_resources_of_a_file_are_served_too(tmp_path: Path) -> None:
     cluster = Embedded(tmp_path)
-    peer = cluster.peers["n1"]
-    file = tmp_path / "n1.toml"
-    file.write_text(
-        f'[cluster]\nid = "c"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\n'
-        f'client = "127.0.0.1:{int(peer.rpartition(":")[2]) + 100}"\n[raft]\nheartbeat = "50ms"\n'
-        'election_timeout = "300ms"\n[resources.ledger]\nkind = "sqlite"\npath = "l.db"\n'
-        'schema = "CREATE TABLE IF NOT EXISTS e(c INTEGER)"\n'
-        '[resources.ledger.effects.credit]\nsql = "INSERT INTO e(c) VALUES (:c)"\n'
+    file = cluster.config_file(
+        '[resources.ledger]\nkind = "sqlite"\npath = "l.db"\nschema = "CREATE TABLE IF NOT EXISTS e(c INTEGER)"\n'
+        'effects.credit.sql = "INSERT INTO e(c) VALUES (:c)"\n'
     )
     post = Post()
     outbox, send = mailing(post)
     credit = outbox.declare("credit", resource="ledger", payload=dict[str, int])
-    async with Node(file, outbox=outbox) as node:
+    async with Node(file, Counters(), outbox=outbox) as node:
+        assert (await node.propose(Add("a", 2))).result == 2
         assert await (await outbox.submit(credit, {"c": 1})).result() == {"rows": 1}
         assert await (await outbox.submit(send, Mail("a", 1))).result() == Sent("a 1", 1)
         assert sorted(node.status.resources) == ["ledger", "mail"]
@@ -397,7 +415,6 @@ async def test_a_claim_is_told_before_the_first_effect(tmp_path: Path) -> None:
     assert (claimed[1].incarnation, claimed[3]) == (1, "embedded")
 
 
-@pytest.mark.endure
 async def test_an_outbox_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
     outbox, send = mailing(Post())
     _, stranger = mailing(Post())
