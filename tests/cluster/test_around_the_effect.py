@@ -21,38 +21,22 @@ STOP_ONCE = """
 import os, pathlib, time
 from fencepost.resources.sqlite import adapter as sqlite
 resource = sqlite.SqliteResource
-marker = pathlib.Path({marker!r})
-def stop_once(attempts):
-    # The first process to come here with the victim stays here until it is killed.
-    if any(attempt.operation_id == "victim" for attempt in attempts) and not marker.exists():
+def stop_once(point, attempts):
+    # The first process to reach this point with the command named after it waits to be killed.
+    marker = pathlib.Path({folder!r}, point)
+    if any(attempt.operation_id == point for attempt in attempts) and not marker.exists():
         marker.write_text(str(os.getpid()))
         time.sleep(600)
-{patch}
-"""
-
-BEFORE = """
-execute = resource._execute
-def before(self, token, holder, attempts):
-    stop_once(attempts)
-    return execute(self, token, holder, attempts)
-resource._execute = before
-"""
-
-INSIDE = """
-record = resource._record
+execute, record = resource._execute, resource._record
+def around(self, token, holder, attempts):
+    stop_once("before", attempts)
+    outcomes = execute(self, token, holder, attempts)
+    stop_once("after", attempts)
+    return outcomes
 def inside(self, connection, token, holder, batch):
     record(self, connection, token, holder, batch)
-    stop_once(batch.attempts)
-resource._record = inside
-"""
-
-AFTER = """
-execute = resource._execute
-def after(self, token, holder, attempts):
-    outcomes = execute(self, token, holder, attempts)
-    stop_once(attempts)
-    return outcomes
-resource._execute = after
+    stop_once("inside", batch.attempts)
+resource._execute, resource._record = around, inside
 """
 
 
@@ -64,45 +48,38 @@ async def _state(cluster: LocalCluster, node: str, name: str) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.parametrize(
-    ("patch", "effects_before"),
-    [(BEFORE, 0), (INSIDE, 0), (AFTER, 1)],
-    ids=["before the call", "inside the transaction", "after the call"],
-)
-async def test_killed_around_the_external_call_s50(
-    make_cluster: Callable[..., LocalCluster], tmp_path: Path, patch: str, effects_before: int
-) -> None:
-    """Before: it was never called. Inside: the database rolls back. After: it is done, and no log knows."""
-    marker = tmp_path / "reached"
-    cluster = make_cluster(command=node_command(STOP_ONCE.format(marker=str(marker), patch=patch)))
+async def test_killed_around_the_external_call_s50(make_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
+    """Before: it was never called. Inside: the database rolls back. After: it is done, but not in the log."""
+    cluster = make_cluster(command=node_command(STOP_ONCE.format(folder=str(tmp_path))))
     cluster.start()
-    leader = (await cluster.ready())["node_id"]
-    async with cluster.client() as client:
-        # Lane-mates behind it must wait for it, whoever executes it (S52).
-        names = ["victim", "second", "third"]
-        answers = [asyncio.ensure_future(client.submit(credit(name, lane="lane"))) for name in names]
+    effects_at = {"before": 0, "inside": 0, "after": 1}
+    names = []
+    async with cluster.client(timeout_s=60) as client:
+        for point, effects in effects_at.items():
+            await cluster.ready()
+            # The rest of the lane must wait for it, whichever node executes it.
+            names += [point, f"{point}-2", f"{point}-3"]
+            answers = asyncio.gather(*(client.submit(credit(name, lane="lane")) for name in names[-3:]))
 
-        async def reached() -> bool:
-            return marker.exists()
+            async def reached(marker=tmp_path / point):
+                return marker.exists() and marker.read_text()
 
-        await until(reached, within_s=20, what="the moment of the kill")
-        cluster.kill(leader)
-        accepted = [row.operation_id for row in read_ledger(cluster.folder / "ledger.db").operations]
-        assert accepted.count("victim") == effects_before
-        cluster.start(leader)
-        for answer in await asyncio.gather(*answers):
-            assert answer.state == "succeeded"
-    successor = await cluster.ready()
-    await cluster.caught_up(int(successor["commit_index"]))
+            pid = int(await until(reached, within_s=20, what="the moment of the kill"))
+            (leader,) = (node for node, process in cluster.processes.items() if process.pid == pid)
+            cluster.kill(leader)
+            accepted = [row.operation_id for row in read_ledger(cluster.folder / "ledger.db").operations]
+            assert accepted.count(point) == effects
+            cluster.start(leader)
+            assert {answer.state for answer in await answers} == {"succeeded"}
+    await cluster.caught_up((await cluster.ready())["commit_index"])
     await cluster.stop()
 
     found = audit(cluster, names)
     assert found.problems == []
     assert [row[0] for row in found.entries] == names
-    victim = found.machine.operations["victim"]
-    assert victim.attempt == 2
-    assert victim.lost == 1
-    assert victim.failures == 0, "an executor that died is no failure of the command"
+    for point in effects_at:
+        victim = found.machine.operations[point]
+        assert (victim.attempt, victim.lost, victim.failures) == (2, 1, 0), point
 
 
 async def test_a_frozen_leaders_late_write_is_refused_s47(make_cluster: Callable[..., LocalCluster]) -> None:

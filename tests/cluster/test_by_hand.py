@@ -76,6 +76,7 @@ def _stored(folder: Path) -> int:
         return 0
 
 
+@pytest.mark.endure
 async def test_three_shells_and_a_file_of_webhooks_s50_s52(tmp_path: Path, data_folder: Path) -> None:
     source = data_folder / "webhooks.jsonl"
     lines = source.read_bytes().splitlines(keepends=True)

@@ -52,6 +52,7 @@ class Caller:
         self.ended[command.operation_id] = (result, time.monotonic() - self.began)
 
 
+@pytest.mark.endure
 async def test_a_leader_without_followers_answers_no_read_and_leaves_nobody_waiting_s30_s31_s44(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:

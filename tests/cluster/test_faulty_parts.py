@@ -105,6 +105,7 @@ async def test_a_part_that_raises_takes_the_node_down_s41(make_cluster: Callable
     assert unfinished(found.machine) == []
 
 
+@pytest.mark.endure
 async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(command=node_command(PLANTED + RAISING))
     cluster.start()
@@ -117,6 +118,7 @@ async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: C
     assert [line for line in lines if line["event"] == "node failed" and "planted into peer sender" in line["error"]]
 
 
+@pytest.mark.endure
 async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable[..., LocalCluster]) -> None:
     """The node ends, or that connection alone does; the client hears of it within its deadline either way."""
     cluster = make_cluster(nodes=["n1"], command=node_command(PLANTED + RAISING))
@@ -125,7 +127,7 @@ async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable
     async with cluster.client() as client:
         plant(cluster, "n1", "client port")
         with pytest.raises(FencepostError):
-            await client.submit(credit("during"), timeout_s=2)
+            await client.submit(credit("during"), timeout_s=1)
         assert any("planted into client port" in str(line) for line in cluster.log_lines("n1"))
         plant(cluster, "n1", "")
         if not cluster.running():
@@ -134,6 +136,7 @@ async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable
         assert (await client.submit(credit("during"))).state == "succeeded"
 
 
+@pytest.mark.endure
 async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop_s07_s45(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
@@ -163,6 +166,7 @@ async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop_s07_s45(
     assert unfinished(found.machine) == []
 
 
+@pytest.mark.endure
 async def test_a_blocked_loop_costs_the_leadership_and_acts_no_more_s40(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:

@@ -34,65 +34,41 @@ async def _refused(cluster: LocalCluster, node: str) -> str:
     return cluster.log_path(node).read_text()
 
 
-async def test_another_nodes_directory_is_refused_naming_both_s57(
-    make_cluster: Callable[..., LocalCluster],
-) -> None:
-    cluster = make_cluster()
-    cluster.start()
-    await cluster.ready()
-    await cluster.stop()
-    shutil.rmtree(cluster.data_path("n2"))
-    shutil.copytree(cluster.data_path("n1"), cluster.data_path("n2"))
-    before = _files(cluster.data_path("n2"))
-
-    said = await _refused(cluster, "n2")
-    assert "DIRECTORY_OTHER_NODE" in said
-    assert "n1" in said
-    assert "n2" in said
-    assert _files(cluster.data_path("n2")) == before
-
-
-async def test_another_clusters_directory_is_refused_naming_both_s57(
-    make_cluster: Callable[..., LocalCluster],
-) -> None:
-    ours, theirs = make_cluster(nodes=["n1"]), make_cluster(nodes=["n1"])
-    theirs.start()
-    await theirs.ready()
-    await theirs.stop()
-    shutil.copytree(theirs.data_path("n1"), ours.data_path("n1"))
-    before = _files(ours.data_path("n1"))
-
-    said = await _refused(ours, "n1")
-    assert "DIRECTORY_OTHER_CLUSTER" in said
-    assert ours.cluster_id in said
-    assert theirs.cluster_id in said
-    assert _files(ours.data_path("n1")) == before
-
-
-async def test_a_directory_with_something_else_in_it_is_left_alone_s56(
-    make_cluster: Callable[..., LocalCluster],
-) -> None:
-    cluster = make_cluster(nodes=["n1"])
-    cluster.data_path("n1").mkdir()
-    (cluster.data_path("n1") / "thesis.tex").write_text("mine")
-    said = await _refused(cluster, "n1")
-    assert "error" in said
-    assert _files(cluster.data_path("n1")) == {"thesis.tex": b"mine"}
-
-
-async def test_a_second_process_on_one_directory_is_refused_s57(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own_s56_s57(make_cluster):
     cluster = make_cluster(nodes=["n1"])
     cluster.start()
     await cluster.ready()
     second = await fencepost("node", "start", "--config", str(cluster.folder / "n1.toml"))
     assert second.code == 2
     assert "DIRECTORY_LOCKED" in second.stderr
-    assert str(cluster.processes["n1"].pid) in second.stderr, "it says who holds it"
-    assert cluster.running() == ["n1"]
+    assert str(cluster.processes["n1"].pid) in second.stderr
+
+    same_port = make_cluster(nodes=["n1"])
+    path = same_port.folder / "n1.toml"
+    path.write_text(path.read_text().replace(same_port.peers["n1"], cluster.peers["n1"]))
+    assert cluster.peers["n1"] in await _refused(same_port, "n1")
     async with cluster.client() as client:
         assert (await client.submit(credit("after"))).state == "succeeded"
+    await cluster.stop()
+
+    cluster.prepare("n2")
+    other = make_cluster(nodes=["n1", "n2"])
+    shutil.copytree(cluster.data_path("n1"), cluster.data_path("n2"))
+    shutil.copytree(cluster.data_path("n1"), other.data_path("n1"))
+    other.data_path("n2").mkdir()
+    (other.data_path("n2") / "thesis.tex").write_text("mine")
+    for owner, node, expected in (
+        (cluster, "n2", ["DIRECTORY_OTHER_NODE", "n1", "n2"]),
+        (other, "n1", ["DIRECTORY_OTHER_CLUSTER", cluster.cluster_id, other.cluster_id]),
+        (other, "n2", ["error"]),
+    ):
+        before = _files(owner.data_path(node))
+        output = await _refused(owner, node)
+        assert all(text in output for text in expected), output
+        assert _files(owner.data_path(node)) == before
 
 
+@pytest.mark.endure
 async def test_another_clusters_node_at_a_peers_address_s38(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
@@ -123,7 +99,7 @@ async def test_another_clusters_node_at_a_peers_address_s38(
         assert (after["node_id"], after["term"]) == (leader["node_id"], leader["term"])
         # A client that was told the cluster's id is refused as well.
         refused = await fencepost(
-            "submit", "ledger", "credit", '{"cents": 1}', "--endpoints", theirs.endpoints["n3"], "--timeout", "3s",
+            "submit", "ledger", "credit", '{"cents": 1}', "--endpoints", theirs.endpoints["n3"], "--timeout", "1s",
             cwd=ours.folder,
         )  # fmt: skip
         assert refused.code != 0
@@ -136,6 +112,7 @@ async def test_another_clusters_node_at_a_peers_address_s38(
         assert all(b"ours" not in entry.data for entry in read_log(theirs.data_path(node)).entries)
 
 
+@pytest.mark.endure
 async def test_a_changed_address_is_accepted_s57(make_cluster: Callable[..., LocalCluster]) -> None:
     """Addresses are configuration; identity is the directory's."""
     cluster = make_cluster()
@@ -153,14 +130,3 @@ async def test_a_changed_address_is_accepted_s57(make_cluster: Callable[..., Loc
     cluster.start()
     ready = await fencepost("wait", "--for", "ready", "--endpoints", endpoints(other), cwd=cluster.folder.parent)
     assert ready.code == 0, ready.stderr
-
-
-async def test_an_address_that_is_taken_is_named(make_cluster: Callable[..., LocalCluster]) -> None:
-    cluster = make_cluster(nodes=["n1"])
-    other = make_cluster(nodes=["n1"])
-    cluster.start()
-    await cluster.ready()
-    path = other.folder / "n1.toml"
-    path.write_text(path.read_text().replace(other.peers["n1"], cluster.peers["n1"]))
-    said = await _refused(other, "n1")
-    assert cluster.peers["n1"] in said

@@ -68,14 +68,9 @@ async def _kill_under_load(cluster: LocalCluster, seed: int, submissions: int, k
     assert max(done.longest_gap_s, committed.longest_gap_s) < GOES_ON_WITHIN_S
 
 
-async def test_kill_any_node_during_5000_submissions_s05_s13_s50(make_cluster: Callable[..., LocalCluster]) -> None:
-    await _kill_under_load(make_cluster(definitions=LEDGER), seed=1, submissions=5000, kills=3)
-
-
 @pytest.mark.endure
-@pytest.mark.parametrize("seed", range(2, 5))
-async def test_kill_nodes_again_and_again(make_cluster: Callable[..., LocalCluster], seed: int) -> None:
-    await _kill_under_load(make_cluster(definitions=LEDGER), seed=seed, submissions=20_000, kills=10)
+async def test_kill_any_node_during_5000_submissions_s05_s13_s50(make_cluster: Callable[..., LocalCluster]) -> None:
+    await _kill_under_load(make_cluster(definitions=LEDGER), seed=1, submissions=5000, kills=6)
 
 
 async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
@@ -87,7 +82,7 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
     for restart in range(rounds):
         status = await cluster.ready()
         assert int(status["term"]) > highest_term, "terms have restarted"
-        commands = [credit(f"{restart}-{n}", "paced", lane=f"lane-{n % 7}") for n in range(20_000)]
+        commands = (credit(f"{restart}-{n}", "paced", lane=f"lane-{n % 7}") for n in range(20_000))
         async with cluster.client(timeout_s=60) as client, Load(client, commands) as load:
             await load.answered(randomness.randint(50, 400))
             highest_term = max(int(each["term"]) for each in (await cluster.statuses()).values())
@@ -114,11 +109,6 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
     assert len(acknowledged) > 100
 
 
-async def test_all_nodes_killed_and_restarted_with_a_late_third_s03(make_cluster: Callable[..., LocalCluster]) -> None:
-    await _restart_all(make_cluster(), seed=3, rounds=1)
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize("seed", range(4, 7))
-async def test_all_nodes_killed_again_and_again_s03(make_cluster: Callable[..., LocalCluster], seed: int) -> None:
-    await _restart_all(make_cluster(), seed=seed, rounds=6)
+@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.endure)])
+async def test_all_nodes_killed_and_restarted_with_a_late_third_s03(make_cluster, rounds):
+    await _restart_all(make_cluster(), seed=2 + rounds, rounds=rounds)

@@ -47,6 +47,7 @@ def _ports(cluster: LocalCluster) -> list[int]:
     return [int(address.rpartition(":")[2]) for address in addresses]
 
 
+@pytest.mark.endure
 async def test_sigterm_during_start_up_s45(make_cluster: Callable[..., LocalCluster]) -> None:
     """At once, while Python still loads, and as soon as the node has said its first word. Afterwards the
     directory is as good as before."""
@@ -68,6 +69,7 @@ async def test_sigterm_during_start_up_s45(make_cluster: Callable[..., LocalClus
     assert set((await cluster.stop()).values()) == {0}
 
 
+@pytest.mark.endure
 async def test_effects_under_way_end_before_leadership_does_s49(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
@@ -100,6 +102,7 @@ async def test_effects_under_way_end_before_leadership_does_s49(make_cluster: Ca
     assert {operation.lost for operation in found.machine.operations.values()} == {0}
 
 
+@pytest.mark.endure
 async def test_an_effect_that_never_ends_does_not_hold_the_stop_s45(make_cluster: Callable[..., LocalCluster]) -> None:
     """Its outcome is the fence's business; the process ends by its hard deadline."""
     cluster = make_cluster(definitions=FAST + LEDGER)

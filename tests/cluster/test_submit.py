@@ -12,6 +12,7 @@ import pytest
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, until
 from fencepost.raft.core.errors import FencepostError
 
+from ..cli.running import run
 from .support import Ran, endpoints, fencepost, read_table, start_fencepost
 
 pytestmark = pytest.mark.servers
@@ -28,12 +29,18 @@ async def cluster(make_cluster: Callable[..., LocalCluster]) -> LocalCluster:
     return made
 
 
-async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path) -> None:
+async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path, monkeypatch) -> None:
     """One cluster for all that needs a sound one: done, replayed, reused, malformed, failed,
     wrong endpoints, interrupted."""
 
+    monkeypatch.chdir(tmp_path)
+
     async def submit(*arguments: str, at: str = "") -> Ran:
-        return await fencepost(*CREDIT, *arguments, *JSON, "--endpoints", at or endpoints(cluster), cwd=tmp_path)
+        ran = await asyncio.to_thread(run, *CREDIT, *arguments, *JSON, "--endpoints", at or endpoints(cluster))
+        return Ran(ran.exit_code, ran.stdout, ran.stderr)
+
+    async def in_subprocess(*arguments: str, at: str) -> Ran:
+        return await fencepost(*CREDIT, *arguments, *JSON, "--endpoints", at, cwd=tmp_path)
 
     done = await submit('{"cents": 5}', "--id", "one")
     assert (done.code, done.document()["state"], done.document()["replayed"]) == (0, "succeeded", False)
@@ -67,19 +74,19 @@ async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path) -> 
     # The same operation at two nodes at once, written in two ways: one answer, one effect (S34).
     at_one, at_other = list(cluster.endpoints.values())[:2]
     both = await asyncio.gather(
-        submit('{"cents": 5, "to": "a"}', "--id", "twice", at=at_one),
-        submit('{"to":"a","cents":5}', "--id", "twice", at=at_other),
+        in_subprocess('{"cents": 5, "to": "a"}', "--id", "twice", at=at_one),
+        in_subprocess('{"to":"a","cents":5}', "--id", "twice", at=at_other),
     )
     assert [ran.code for ran in both] == [0, 0]
     assert both[0].document()["index"] == both[1].document()["index"]
     assert sorted(ran.document()["replayed"] for ran in both) == [False, True]
 
-    wrong = await submit('{"cents": 5}', "--timeout", "2s", at=dead)
+    wrong = await submit('{"cents": 5}', "--timeout", "500ms", at=dead)
     assert (wrong.code, wrong.error()["code"], wrong.error()["committed"]) == (3, "NO_ENDPOINT", "no")
     assert dead in "".join(wrong.error()["tried"])
     assert "refused" in "".join(wrong.error()["tried"])
     # The peer port speaks, but not to clients.
-    peer_port = await submit('{"cents": 5}', "--timeout", "2s", at=cluster.peers["n1"])
+    peer_port = await submit('{"cents": 5}', "--timeout", "500ms", at=cluster.peers["n1"])
     assert peer_port.code != 0
     assert peer_port.error()["committed"] == "no"
 
@@ -100,6 +107,7 @@ async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path) -> 
     assert sorted(rows) == sorted(names - {"cut", "failed"})
 
 
+@pytest.mark.endure
 async def test_no_leader_with_one_node_reachable(cluster: LocalCluster, tmp_path: Path) -> None:
     leader = (await cluster.ready())["node_id"]
     left, *others = (node for node in cluster.nodes if node != leader)
@@ -130,6 +138,7 @@ async def test_no_leader_with_one_node_reachable(cluster: LocalCluster, tmp_path
     assert found.code == 7
 
 
+@pytest.mark.endure
 async def test_a_command_whose_answer_does_not_come_is_unknown(cluster: LocalCluster, tmp_path: Path) -> None:
     """Its leader froze after it had taken the command: exit code 5, the id, and what to type."""
     leader = (await cluster.ready())["node_id"]

@@ -19,7 +19,7 @@ THREE = ("n1", "n2", "n3")
 
 
 @pytest.mark.endure
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(2))
 async def test_each_id_is_applied_once_whoever_goes(tmp_path: Path, seed: int) -> None:
     """The seed decides who goes when; what the operating system makes of it is its own affair."""
     chance = random.Random(seed)

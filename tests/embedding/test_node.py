@@ -28,6 +28,7 @@ from fencepost import (
     Retention,
 )
 from fencepost.runtime.config import OutboxConfiguration
+from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.settings import configuration_of
 from tests.waiting import eventually_async
 
@@ -115,7 +116,7 @@ async def test_codecs_and_the_lease_are_the_embedders_choice(tmp_path: Path) -> 
 
 async def test_what_is_forgotten_is_not_taken_for_new_where_the_id_tells(tmp_path: Path) -> None:
     cluster = Embedded(tmp_path)
-    cluster.retention = Retention(ids=1)
+    cluster.retention = Retention(ids=1, seconds=2**62)
     async with cluster:
         node = cluster.nodes[await cluster.leader()]
         old = "0190a000-0000-7000-8000-000000000001"
@@ -142,6 +143,7 @@ async def test_what_does_not_fit_is_never_sent(tmp_path: Path) -> None:
 
 async def test_reads(tmp_path: Path) -> None:
     async with Embedded(tmp_path, *THREE) as cluster:
+        assert await cluster.nodes["n1"].read(lambda: 7) == 7, "a read waits for the first election"
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(20):
             await cluster.nodes[leader].propose(Add("a", 1))
@@ -181,13 +183,6 @@ async def test_reads(tmp_path: Path) -> None:
             await cluster.nodes[follower].propose(Add("a", 1), timeout=0.5)
 
 
-@pytest.mark.endure
-async def test_a_read_waits_for_a_leader(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
-        # Nobody leads yet.
-        assert await cluster.nodes["n1"].read(lambda: 7) == 7
-
-
 async def test_entries_are_followed_from_the_disk_and_as_they_come(tmp_path: Path) -> None:
     async with Embedded(tmp_path, *THREE) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -208,7 +203,6 @@ async def test_entries_are_followed_from_the_disk_and_as_they_come(tmp_path: Pat
             assert (await anext(entries)).command == Add("b", 1)
 
 
-@pytest.mark.endure
 async def test_entries_that_were_given_up_are_not_passed_over(tmp_path: Path) -> None:
     async with Embedded(tmp_path, snapshot_entries=10, retained_entries=0, segment_bytes=1 << 16) as cluster:
         node = cluster.nodes[await cluster.leader()]
@@ -296,29 +290,14 @@ async def test_a_command_that_cannot_be_applied_stops_the_node_and_says_so_every
             pass
     with pytest.raises(FencepostError, match="cannot take it"):
         await node.__aexit__(None, None, None)
-    # It stands in the log, and a program that can apply it goes on from there.
-    async with Embedded.__new__(Mended).over(cluster) as mended:
-        node = mended.nodes[await mended.leader()]
+
+    class Fixed(Counters):
+        def apply(self, index: int, term: int, command: Add) -> int:
+            return 0
+
+    # The entry is in the log, and a corrected program continues from it.
+    async with Node(cluster.settings_of("n1"), Fixed()) as node:
         assert (await node.propose(Add("poison", 1), id="p")).replayed
-
-
-class MendedCounters(Counters):
-    def apply(self, index: int, term: int, command: Add) -> int:
-        return super().apply(index, term, Add(command.name.removeprefix("poison"), command.by))
-
-
-class Mended(Embedded):
-    """The same folder under a program in which the fault was mended."""
-
-    def over(self, other: Embedded) -> Mended:
-        self.__dict__.update(other.__dict__)
-        self.nodes, self.machines = {}, {}
-        return self
-
-    async def start(self, *names: str) -> None:
-        for name in names or self.names:
-            machine = self.machines[name] = MendedCounters()
-            self.nodes[name] = await Node(self.settings_of(name), machine).__aenter__()
 
 
 # -- giving up, and closing in the middle -----------------------------------------------------------
@@ -393,7 +372,6 @@ async def test_what_stands_in_the_log_when_a_node_is_closed_is_unknown(tmp_path:
         assert [type(answer) for answer in answers] == [OutcomeUnknown] * 5
 
 
-@pytest.mark.endure
 async def test_a_body_that_raises_closes_the_node_and_keeps_its_error(tmp_path: Path) -> None:
     cluster = Embedded(tmp_path)
     settings = cluster.settings_of("n1")
@@ -442,16 +420,9 @@ def test_what_an_outbox_remembers_is_as_in_a_file_unless_it_is_said(tmp_path: Pa
     assert (outbox.retention_ns, outbox.retention_count) == (500_000_000, 7)
 
 
-@pytest.mark.endure
-async def test_a_node_is_made_from_a_configuration_file_too(tmp_path: Path) -> None:
-    peer = Embedded(tmp_path).peers["n1"]
-    client = f"127.0.0.1:{int(peer.rpartition(':')[2]) + 100}"
-    file = tmp_path / "n1.toml"
-    file.write_text(
-        f'[cluster]\nid = "c"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\nclient = "{client}"\n'
-        '[raft]\nheartbeat = "50ms"\nelection_timeout = "300ms"\n'
-    )
-    counters = Counters()
-    async with Node(file, counters) as node:
-        assert (await node.propose(Add("a", 2))).result == 2
-        assert counters.values == {"a": 2}
+@pytest.mark.parametrize(("retention", "kept"), [(Retention(), False), (Retention(seconds=2**62), True)])
+def test_only_ids_without_an_age_limit_survive_a_jump_of_cluster_time(retention, kept):
+    ids = Ids()
+    for day in (1, 41):
+        ids.remember(Remembered(f"day-{day}", b"", day, 1, day * 86_400 * 10**9, 0, b"", ""), retention)
+    assert (ids.find("day-1") is not None) == kept

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -10,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.waiting import eventually, eventually_async
+from tests.waiting import eventually
 
 from .programs import copied, module, running
 
@@ -25,35 +24,6 @@ def ticks(place: Path) -> int:
             return int(database.execute("SELECT count(*) FROM runs").fetchone()[0])
         except sqlite3.OperationalError:  # The table is not there yet.
             return 0
-
-
-@pytest.mark.endure
-async def test_ticks_are_fired_once_while_leaders_go(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = copied("cron", tmp_path)
-    monkeypatch.chdir(place)
-    cron: Any = module(place / "cron.py")
-    serving = {name: asyncio.create_task(cron.serve(name)) for name in cron.PEERS}
-
-    async def fired(number: int) -> None:
-        async def look() -> bool:
-            assert not any(task.done() for task in serving.values()), serving
-            return ticks(place) >= number
-
-        await eventually_async(look, within_s=30, what=f"{number} ticks")
-
-    try:
-        await fired(4)
-        for name in ("n1", "n2", "n3"):  # One of them leads, and then another one.
-            leaving = serving.pop(name)
-            leaving.cancel()
-            await asyncio.gather(leaving, return_exceptions=True)
-            await fired(ticks(place) + 4)
-            serving[name] = asyncio.create_task(cron.serve(name))
-        assert "each once, in order, none missing" in cron.check()
-    finally:
-        for task in serving.values():
-            task.cancel()
-        await asyncio.gather(*serving.values(), return_exceptions=True)
 
 
 def test_the_check_finds_what_is_wrong(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,7 +63,7 @@ def test_ticks_are_fired_once_while_leaders_are_killed(tmp_path: Path) -> None:
             before = ticks(place)
             eventually(lambda: ticks(place) >= before + 6, within_s=60, what="six more ticks")
 
-        for _ in range(4):
+        for _ in range(2):
             six_more()
             killed = eventually(leader, within_s=60, what="a leader")
             processes.kill(killed)

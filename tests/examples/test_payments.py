@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -41,9 +40,7 @@ def test_what_a_client_hears(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         process = processes.by_name.pop(leader)
         process.send_signal(signal.SIGTERM)
         assert process.wait(20) in (0, -signal.SIGTERM)
-        began = time.monotonic()
-        assert demo.leader() != leader
-        assert time.monotonic() - began < 20
+        assert demo.leader(20) != leader
         assert demo.pay(1)["payment"] == "payment-1"
 
 
