@@ -1,7 +1,7 @@
-"""The configuration of one node: one tree of frozen dataclasses.
+"""A node's configuration, as frozen dataclasses.
 
-Each field knows its key, unit, default and help; :mod:`.config_file` reads them from flags, the
-environment and TOML. Durations are nanoseconds and sizes bytes, as their names say.
+Each field declares its key, unit, default and help. :mod:`.config_file` loads them from flags, the environment and
+TOML. Durations are in nanoseconds and sizes in bytes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAU
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterConfiguration:
-    id: str = setting("id", NAME, "the cluster's id, the same on every node; `fencepost cluster init` makes one")
+    id: str = setting("id", NAME, "the cluster's id, the same on every node; `fencepost cluster init` generates one")
     join: bool = setting(
         "join",
         BOOL,
@@ -40,14 +40,14 @@ class ClusterConfiguration:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSection:
     id: str = setting("id", NAME, "this node's id, unique in the cluster")
-    data_dir: Path = setting("data_dir", PATH, "the folder of this node's log")  # noqa: RUF009 - a field specifier
+    data_dir: Path = setting("data_dir", PATH, "directory for the log and snapshots")  # noqa: RUF009 - a field specifier
     peer: str = setting("peer", ADDRESS, "host:port on which the other nodes reach this one")
     client: str = setting("client", ADDRESS, "host:port on which clients reach this node")
     http: str = setting(
-        "http", ADDRESS, "host:port for /livez, /readyz, /leader and /metrics; nothing is served without it", default=""
+        "http", ADDRESS, "host:port for /livez, /readyz, /leader and /metrics; disabled if unset", default=""
     )
     log_level: str = setting(
-        "log_level", choice("debug", "info", "warning", "error"), "what is logged to stderr", default="info"
+        "log_level", choice("debug", "info", "warning", "error"), "minimum level logged to stderr", default="info"
     )
     log_commands: str = setting(
         "log_commands",
@@ -63,7 +63,7 @@ class RaftConfiguration:
     election_timeout_ns: int = setting(
         "election_timeout",
         DURATION,
-        "how long without a leader before an election; drawn from 1 to 2 times this",
+        "time without a leader before an election; randomised up to twice this",
         default=SECOND,
     )
 
@@ -71,7 +71,7 @@ class RaftConfiguration:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StorageConfiguration:
     segment_bytes: int = setting(
-        "segment", size(1 << 16, 1 << 32), "size at which a log file is closed and the next begun", default=64 << 20
+        "segment", size(1 << 16, 1 << 32), "size at which a new log segment is started", default=64 << 20
     )
     window: int = setting(
         "window",
@@ -125,15 +125,13 @@ class SnapshotsConfiguration:
         "snapshots kept on disk; at least 2, because one may be in transfer",
         default=2,
     )
-    chunk_bytes: int = setting(
-        "chunk", size(1 << 10, 4 << 20), "a snapshot is sent to another node in parts of this size", default=256 << 10
-    )
+    chunk_bytes: int = setting("chunk", size(1 << 10, 4 << 20), "chunk size for snapshot transfers", default=256 << 10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitsConfiguration:
     client_connections: int = setting(
-        "client_connections", count(1, 100_000), "client connections at once", default=1024
+        "client_connections", count(1, 100_000), "maximum concurrent client connections", default=1024
     )
     client_buffer_bytes: int = setting(
         "client_buffer",
@@ -199,7 +197,7 @@ SECTIONS: dict[str, type] = {
     "limits": LimitsConfiguration,
     "outbox": OutboxConfiguration,
 }
-"""The plain sections: the ones that flags and the environment can override key by key."""
+"""The sections whose keys can be overridden by flags and environment variables."""
 
 
 def retry_policy(resource: ResourceSettings) -> RetryPolicy:
@@ -207,10 +205,10 @@ def retry_policy(resource: ResourceSettings) -> RetryPolicy:
 
 
 def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any] | None = None) -> str:
-    """A digest of what commands mean here: resources, effects, guarantees, retry policies.
+    """A digest of the resources, effects, guarantees and retry policies, which should match on all nodes.
 
-    Nodes of one cluster should agree on it. Paths and local tuning (batch sizes, concurrency,
-    handler timeouts) may differ per machine and are left out. ``more`` are an embedder's, by resource.
+    Paths and local tuning (batch sizes, concurrency, handler timeouts) are excluded. ``more`` adds the resources of an
+    embedded outbox.
     """
     described = {name: resource.definition() for name, resource in configuration.resources.items()}
     described.update(more or {})

@@ -1,9 +1,7 @@
-"""Reading a node's configuration.
+"""Loads a node's configuration, reporting all problems at once.
 
-Precedence for the plain sections (cluster, node, raft, storage, snapshots, limits, outbox): flag
-``--set section.key=value``, then environment ``FENCEPOST_SECTION_KEY``, then the file, then the default. Relative
-paths in the file are relative to the file, those of flags and environment to the working folder. Everything wrong
-is reported at once.
+Precedence for ``SECTIONS``: ``--set section.key=value``, ``FENCEPOST_SECTION_KEY``, the file, the default. Relative
+paths start at the file's directory, or at the working directory for flags and environment variables.
 """
 
 from __future__ import annotations

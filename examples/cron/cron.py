@@ -1,7 +1,7 @@
 """A scheduler that fires each tick once, whichever node leads.
 
-python cron.py n1        one node of three (n1, n2, n3); what was fired goes into ./runs.db
-python cron.py check     each tick once, and none missing?
+python cron.py n1        one node of three (n1, n2, n3); ticks are recorded in ./runs.db
+python cron.py check     verify that no tick is duplicated or missing
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from fencepost import Effect, FencepostError, Leadership, Node, NodeSettings, Ou
 PEERS = {"n1": "127.0.0.1:7011", "n2": "127.0.0.1:7012", "n3": "127.0.0.1:7013"}
 CLIENTS = {"n1": "127.0.0.1:7111", "n2": "127.0.0.1:7112", "n3": "127.0.0.1:7113"}
 SCHEDULES = {"report": 0.2, "backup": 0.5}
-"""Seconds from tick to tick. A tick is a number: the time divided by this."""
+"""Interval in seconds. A tick's number is the Unix time divided by the interval."""
 
 
 @dataclass
@@ -31,7 +31,7 @@ class Tick:
 
 
 class LastTicks:
-    """What a new leader has to know: the last tick of each schedule that is in the log for good."""
+    """The last committed tick of each schedule, from which a new leader continues."""
 
     def __init__(self) -> None:
         self.last: dict[str, int] = {}
@@ -48,7 +48,7 @@ class LastTicks:
 
 def make_outbox() -> tuple[Outbox, Effect[Tick, dict[str, int]]]:
     outbox = Outbox()
-    # No unique key in the table: that each tick is there once is fencepost's doing.
+    # The table has no unique key: fencepost does the deduplication.
     outbox.sqlite(
         "runs",
         "runs.db",
@@ -59,19 +59,19 @@ def make_outbox() -> tuple[Outbox, Effect[Tick, dict[str, int]]]:
 
 
 async def fire(node: Node[Tick, None], ticks: LastTicks, outbox: Outbox, run: Effect[Tick, dict[str, int]]) -> None:
-    """Fire what is due, for ever; cancelled when another node leads. Both may run for a moment: the id decides."""
+    """Fire due ticks until cancelled. Two leaders may overlap briefly; the ids prevent duplicates."""
     while True:
         try:
             last = await node.read(lambda: dict(ticks.last))
             for schedule, every_s in SCHEDULES.items():
                 due = int(time.time() / every_s)
-                for tick in range(last.get(schedule, due - 1) + 1, due + 1):  # Those of a time without a leader too.
+                for tick in range(last.get(schedule, due - 1) + 1, due + 1):  # Includes missed ticks.
                     each = Tick(schedule, tick)
                     handle = await outbox.submit(run, each, id=f"{schedule}@{tick}", lane=schedule)
                     await handle.committed()
                     await node.propose(each, id=f"{schedule}@{tick}")
         except FencepostError as error:
-            print(error.code, error)  # Again: under the same ids nothing is fired twice.
+            print(error.code, error)  # Retrying with the same ids is safe.
         await asyncio.sleep(0.05)
 
 

@@ -1,9 +1,9 @@
 """A replicated key-value store.
 
-python kv.py serve n1                    one node of three (n1, n2, n3); its data lies in ./n1
+python kv.py serve n1                    one node of three (n1, n2, n3); stores its data in ./n1
 python kv.py ask set colour green        asks whichever node answers
 python kv.py ask get colour
-python kv.py ask swap colour green blue  only if it is green still
+python kv.py ask swap colour green blue  only if it is still green
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Store:
 
 async def answer(node: Node[Set | Swap, bool], store: Store, request_id: str, words: list[str]) -> object:
     if words[0] == "get":
-        return await node.read(lambda: store.data.get(words[1]))  # Everything that was set before, on any node.
+        return await node.read(lambda: store.data.get(words[1]))  # Linearizable on any node.
     command = Set(*words[1:]) if words[0] == "set" else Swap(*words[1:])
     return (await node.propose(command, id=request_id)).result
 
@@ -70,7 +70,7 @@ async def serve(name: str) -> object:
         try:
             writer.write(json.dumps(await answer(node, store, request_id, words)).encode() + b"\n")
         except FencepostError as error:
-            print(error.code, error)  # No answer: whoever asked asks again, under the same id.
+            print(error.code, error)  # The client gets no response and retries with the same id.
         writer.close()
 
     async with Node(settings, store) as node, await asyncio.start_server(serve_one, *STORES[name].split(":")):
@@ -81,15 +81,15 @@ async def serve(name: str) -> object:
 async def ask(words: list[str]) -> object:
     line = json.dumps([str(uuid.uuid4()), *words]).encode() + b"\n"
     async with asyncio.timeout(30):
-        while True:  # One node after the other, under one id: it is done once, however often it is asked for.
+        while True:  # Try each node with the same id, so that the command is applied once.
             for address in STORES.values():
                 with suppress(OSError):
                     reader, writer = await asyncio.open_connection(*address.split(":"))
                     writer.write(line)
-                    said = await reader.readline()
+                    response = await reader.readline()
                     writer.close()
-                    if said:
-                        return json.loads(said)
+                    if response:
+                        return json.loads(response)
             await asyncio.sleep(0.1)
 
 

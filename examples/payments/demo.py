@@ -1,4 +1,4 @@
-"""Start the three, pay, kill the leader in the middle, and count at the provider:  python demo.py"""
+"""Send payments to three nodes, kill the leader, and check the provider's records:  python demo.py"""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def call(address: str, path: str, body: Any = None, key: str = "") -> tuple[int,
 
 
 def pay(number: int) -> dict[str, Any]:
-    """As a client does it: the same key, on one node after the other, until one says what became of it."""
+    """Retry on random nodes with the same key until the payment succeeds."""
     body = {"account": f"account-{number % 5}", "cents": 100 + number}
     for _ in range(200):
         try:
             status, answer = call(random.choice(list(WEB.values())), "/payments", body, f"payment-{number}")
         except OSError:
-            continue  # Dead, or died in the middle: then nobody knows whether it was paid.
+            continue  # The node is down, and the payment may or may not have been made.
         if status == 201:
             return dict(answer)
     raise SystemExit(f"payment-{number} got no answer")
@@ -56,7 +56,7 @@ def leader(within_s: float = 60) -> str:
             if status == 200 and answer["role"] == "leader":
                 return name
         time.sleep(0.05)
-    raise SystemExit("nobody leads")
+    raise SystemExit("no leader was elected")
 
 
 def start(name: str) -> subprocess.Popen[bytes]:

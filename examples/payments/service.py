@@ -1,6 +1,6 @@
 """A payments service of three processes, each of which is a web server and a node.
 
-uvicorn would do as well:  python service.py n1        (n1, n2, n3)
+python service.py n1        (n1, n2, n3)
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PEERS = {"n1": "127.0.0.1:7021", "n2": "127.0.0.1:7022", "n3": "127.0.0.1:7023"}
 CLIENTS = {"n1": "127.0.0.1:7121", "n2": "127.0.0.1:7122", "n3": "127.0.0.1:7123"}
 WEB = {"n1": "127.0.0.1:7321", "n2": "127.0.0.1:7322", "n3": "127.0.0.1:7323"}
 PROVIDER = "provider.db"
-"""Stands for a payment provider on the internet that recognises a key it has seen."""
+"""Simulates a payment provider that supports idempotency keys."""
 
 
 @dataclass
@@ -57,7 +57,7 @@ outbox.handlers("provider", guarantee="keyed", retry=Retry(backoff_s=0.05))
 
 @outbox.effect("capture", resource="provider", payload=Payment, timeout=5)
 def capture(context: EffectContext, payment: Payment) -> Receipt:
-    """A plain function, so it may block: it runs on a thread of the resource, never on the node's loop."""
+    """A synchronous handler may block, because it runs in the resource's thread pool."""
     if payment.cents <= 0:
         raise Permanent(f"{payment.cents} cents cannot be paid")
     with closing(sqlite3.connect(PROVIDER, timeout=5)) as provider, provider:
@@ -71,7 +71,7 @@ def capture(context: EffectContext, payment: Payment) -> Receipt:
 
 
 async def pay(request: Request) -> JSONResponse:
-    """``POST /payments`` on any node. The Idempotency-Key is the operation id: once, however often it is sent."""
+    """``POST /payments`` on any node. The Idempotency-Key header becomes the operation id, so retries are safe."""
     key = request.headers.get("idempotency-key", "")
     if not key:
         return JSONResponse({"error": "Idempotency-Key is missing"}, 400)
@@ -85,9 +85,9 @@ async def pay(request: Request) -> JSONResponse:
     except (OperationIdReused, CommandFailed) as error:
         return JSONResponse({"error": error.message}, 422)
     except FencepostError as error:
-        # Either certainly not (retry), or nobody knows yet: the same key is safe in any case.
-        again = 503 if error.outcome is Outcome.RETRY else 504
-        return JSONResponse(error.as_dict(), again, headers={"Retry-After": "1"})
+        # Not executed (503) or unknown (504). Either way the client can retry with the same key.
+        status_code = 503 if error.outcome is Outcome.RETRY else 504
+        return JSONResponse(error.as_dict(), status_code, headers={"Retry-After": "1"})
     return JSONResponse({"payment": key, **asdict(receipt)}, 201)
 
 

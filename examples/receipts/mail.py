@@ -1,4 +1,4 @@
-"""What the node calls to send a receipt. The folder `sent` stands for a mail service that knows keys."""
+"""The handler that sends a receipt. The directory `sent` simulates a mail service with idempotency keys."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ SENT = Path("sent")
 
 def send(context: EffectContext, receipt: dict[str, Any]) -> dict[str, Any]:
     if "@" not in receipt["to"]:
-        raise Permanent(f"{receipt['to']!r} is no address")
+        raise Permanent(f"{receipt['to']!r} is not an address")
     if receipt["to"].startswith("slow@") and context.attempt == 1:
-        raise Retryable("the mail service takes nothing now")
+        raise Retryable("the mail service is busy")
     SENT.mkdir(exist_ok=True)
-    # The operation id is the key: the same for every attempt, on every node. A key that is there
-    # already means that an earlier attempt got through and only its answer was lost.
+    # The operation id is the same for every attempt on every node. If the file exists,
+    # an earlier attempt succeeded and only its response was lost.
     message = SENT / f"{context.operation_id}.txt"
     draft = SENT / f".{context.operation_id}.{context.attempt}"
     draft.write_text(f"To: {receipt['to']}\nYou paid {receipt['cents'] / 100:.2f}\n")
     try:
-        os.link(draft, message)  # All of it or nothing, and never a second time.
+        os.link(draft, message)  # Atomic, and fails if the file exists.
     except FileExistsError:
         context.log.info("sent before", operation=context.operation_id)
     draft.unlink()

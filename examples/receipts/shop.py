@@ -13,20 +13,20 @@ ORDERS = [("order-1", "alice@example.org", 250), ("order-2", "slow@example.org",
 
 
 def receipt(order: str, to: str, cents: int) -> Command:
-    # Sorted keys and no spaces: the same receipt is the same bytes, whichever program makes it.
+    # Canonical JSON, so that equal receipts have equal bytes.
     payload = json.dumps({"cents": cents, "to": to}, sort_keys=True, separators=(",", ":"))
     return Command(operation_id=f"receipt-{order}", resource="mail", effect="send", lane=to, payload=payload.encode())
 
 
 async def submit(client: Client, command: Command) -> Any:
-    """The handler's result. Raises what the caller has to decide about."""
+    """Submit a command and return the handler's result."""
     try:
         answer = await client.submit(command, timeout_s=20.0)
     except (NoEndpoint, NoLeader, Busy):
-        print(command.operation_id, "was certainly not sent; the same command may be submitted later")
+        print(command.operation_id, "was not sent; it is safe to retry")
         raise
     except OutcomeUnknown:
-        print(command.operation_id, "may have been sent; submit the same command again, under this id and no other")
+        print(command.operation_id, "may have been sent; retry with the same id")
         raise
     if answer.code:
         raise CommandFailed(f"{answer.state}: {answer.detail}")
@@ -42,11 +42,11 @@ async def main(endpoints: list[str]) -> None:
             except CommandFailed as error:
                 print(f"receipt-{order}", error)
 
-        # The same order once more: the answer of the first time, and no second mail.
+        # A repeat returns the first result and sends no second mail.
         again = await submit(client, receipt(*ORDERS[0]))
         assert again == {"message": "receipt-order-1.txt", "attempt": 1}
 
-        # The same id for something else is refused.
+        # Reusing the id for a different command is refused.
         try:
             await submit(client, receipt("order-1", "mallory@example.org", 250))
         except OperationIdReused as error:

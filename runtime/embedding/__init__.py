@@ -1,1 +1,1 @@
-"""A node inside a program of its own: what ``from fencepost import Node, Outbox`` gives out. No part of the command."""
+"""The embedding API: ``Node`` and ``Outbox`` run a cluster node inside an application."""

@@ -16,7 +16,7 @@ _LOG = get_logger("fencepost.embedding")
 
 @dataclass(slots=True)
 class MachineUse:
-    """What nodes have done with one state machine object."""
+    """Tracks the use of one state machine object across nodes."""
 
     initial: list[bytes] | None
     """Its snapshot before the first node started; None if it could not make one."""

@@ -1,4 +1,4 @@
-"""How commands and results of an embedder's state machine become bytes, and come back with their types."""
+"""Serialisation of a state machine's commands and results."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ T = TypeVar("T")
 
 
 class Codec(Protocol[T]):
-    """Makes bytes of a value and a value of bytes.
+    """Encodes values as bytes and decodes them.
 
-    The bytes go into the log and stay there: a later version has to read what an earlier one wrote. Equal
-    values should give equal bytes, for it is by the bytes that two commands under one id are compared.
+    The bytes are stored in the log, so later versions must be able to decode them. Equal values should encode to equal
+    bytes, because commands with the same id are compared by their encoding.
     """
 
     def encode(self, value: T) -> bytes: ...
@@ -25,18 +25,18 @@ class Codec(Protocol[T]):
 
 
 class MsgpackCodec(Generic[T]):
-    """msgpack of anything that msgspec knows: plain values, dataclasses, named tuples, typed dicts, its structs."""
+    """A msgpack codec for the types msgspec supports: builtins, dataclasses, named tuples, typed dicts, structs."""
 
     def __init__(self, type_: Any = Any) -> None:
-        """Values come back as ``type_``, and bytes that do not fit it are refused. Raises ConfigurationError."""
-        # Sorted keys: a dictionary filled in another order is the same command.
+        """Decode and validate values as ``type_``. Raises :class:`ConfigurationError` if it is unsupported."""
+        # Sort keys, so that insertion order does not change the encoding.
         self._encoder = msgspec.msgpack.Encoder(order="deterministic")
         try:
             self._decoder = msgspec.msgpack.Decoder(type_)
         except (TypeError, ValueError) as error:
             raise ConfigurationError(
                 f"msgpack cannot tell values of {type_} apart: {error}",
-                next_step="for several kinds of command, msgspec.Struct classes with tag=True; or pass a codec",
+                next_step="for a union, use msgspec.Struct classes with tag=True, or pass a codec",
             ) from error
 
     def encode(self, value: T) -> bytes:
@@ -48,14 +48,14 @@ class MsgpackCodec(Generic[T]):
 
 
 def checked(codec: Codec[T], value: T, what: str) -> bytes:
-    """The bytes of ``value``, which can be read again. Raises :class:`CommandInvalid`.
+    """Encode ``value`` and check that it decodes, since an undecodable command in the log stops every node.
 
-    Tried here because a command in the log that cannot be read stops every node.
+    Raises :class:`CommandInvalid`.
     """
     try:
         data = codec.encode(value)
         codec.decode(data)
-    except Exception as error:  # A codec is the embedder's, and may raise anything.
+    except Exception as error:  # A custom codec may raise anything.
         raise CommandInvalid(
             f"{what} {_short(value)} does not fit: {error}", next_step="nothing was sent; correct it"
         ) from error
@@ -63,10 +63,9 @@ def checked(codec: Codec[T], value: T, what: str) -> bytes:
 
 
 def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
-    """msgpack for the command and the result that ``machine.apply`` is annotated with; of anything where it is not.
+    """Return msgpack codecs for the command and result types of ``machine.apply``; ``Any`` if not annotated.
 
-    Raises :class:`ConfigurationError` for annotations that nobody can read: a command would come back as a
-    dictionary, and not as what it was.
+    Raises :class:`ConfigurationError` if the annotations cannot be resolved, rather than decode commands as dicts.
     """
     apply = type(machine).apply
     try:
@@ -74,7 +73,7 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
     except Exception as error:
         raise ConfigurationError(
             f"the annotations of {type(machine).__qualname__}.apply cannot be read: {error}",
-            next_step="define the types at the top of a module, or pass commands= and results=",
+            next_step="define the types at module level, or pass commands= and results=",
         ) from error
     parameters = list(inspect.signature(apply).parameters)
     command = hints.get(parameters[3], Any) if len(parameters) > 3 else Any

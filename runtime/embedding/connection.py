@@ -11,7 +11,7 @@ from ...raft.ports import Answer, ProposeRequest, SubmitRequest
 
 
 class LocalConnection:
-    """``raft.ports.Connection``. Every request is a future, which ends with an answer or an error."""
+    """A ``raft.ports.Connection`` that returns a future for each request."""
 
     def __init__(self, service: ClientService, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
@@ -86,7 +86,7 @@ class LocalConnection:
             future.set_exception(error)
 
     def close(self, error: FencepostError) -> None:
-        """End everything that waits, and whatever is asked from now on, with ``error``."""
+        """Fail pending and future requests with ``error``."""
         if self._ended is None:
             self._ended = error
             for request_id in list(self._waiting):

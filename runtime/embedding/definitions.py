@@ -6,20 +6,20 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from ...raft.core.options import SECOND
 from ...raft.effects.policy import ActivationPolicy, RetryPolicy
 from ...raft.ports import Guarantee, Resource
 from ...resources.python.adapter import PythonEffect
 from .effects import Effect
 
-_S = 1_000_000_000
 HANDLER_TIMEOUT_S = 30.0
 
 ResourceFactory = Callable[[str], Resource]
-"""Makes a resource (``raft.ports.Resource``) for the cluster of this id. Connects to nothing yet."""
+"""Creates a resource for the given cluster id, without connecting."""
 
 
 class _Default(int):
-    """A default that reads as a number, and can be told from the same number chosen by the user."""
+    """A default value that can be distinguished from the same number passed explicitly."""
 
 
 _DEFAULT_ATTEMPTS = _Default(10)
@@ -27,19 +27,21 @@ _DEFAULT_ATTEMPTS = _Default(10)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retry:
-    """How failed attempts are retried. The pause before attempt n+1 is drawn from zero to
-    ``backoff_s * 2**(n-1)``, at most ``backoff_max_s`` (full jitter)."""
+    """A retry policy with exponential backoff and full jitter.
+
+    The delay after attempt n is random, between zero and ``min(backoff_s * 2**(n-1), backoff_max_s)``.
+    """
 
     max_attempts: int = _DEFAULT_ATTEMPTS
-    """Failed attempts after which a command is dead. If not given: 10, and more until the resource's horizon."""
+    """Failed attempts before a command is dead. The default is 10, or more until the resource's horizon passes."""
     backoff_s: float = 0.1
     backoff_max_s: float = 30.0
 
     def policy(self) -> RetryPolicy:
         return RetryPolicy(
             max_attempts=None if isinstance(self.max_attempts, _Default) else self.max_attempts,
-            backoff_ns=int(self.backoff_s * _S),
-            backoff_max_ns=int(self.backoff_max_s * _S),
+            backoff_ns=int(self.backoff_s * SECOND),
+            backoff_max_ns=int(self.backoff_max_s * SECOND),
         )
 
 
@@ -54,10 +56,10 @@ class Attached:
     guarantee: Guarantee | None = None
 
     def activation_policy(self) -> ActivationPolicy:
-        return ActivationPolicy(self.required, int(self.activation_timeout_s * _S))
+        return ActivationPolicy(self.required, int(self.activation_timeout_s * SECOND))
 
     def described(self, effects: Mapping[str, Effect[Any, Any]]) -> dict[str, Any]:
-        """What nodes compare of it."""
+        """The definition that nodes compare."""
         return {
             "kind": "attached" if self.guarantee is None else "handlers",
             "guarantee": "" if self.guarantee is None else self.guarantee.value,
@@ -69,5 +71,5 @@ class Attached:
 
 def python_effect(effect: Effect[Any, Any]) -> PythonEffect:
     return PythonEffect(
-        effect.handler(), int((HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s) * _S)
+        effect.handler(), int((HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s) * SECOND)
     )

@@ -1,4 +1,4 @@
-"""One effect as an embedder defines it: a name, the type of its payload, and the function that executes it."""
+"""A typed effect: its name, payload and result types, and handler."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ R = TypeVar("R")
 
 
 class Effect(Generic[P, R]):
-    """What ``Outbox.effect`` makes of a function, to be handed to ``submit``. Called, it is the function itself."""
+    """An effect to pass to ``Outbox.submit``. Created by ``Outbox.effect`` or ``Outbox.declare``."""
 
     def __init__(
         self,
@@ -33,8 +33,7 @@ class Effect(Generic[P, R]):
         retry: RetryPolicy | None = None,
         timeout_s: float | None = None,
     ) -> None:
-        """``function`` is None where the resource itself knows how. Raises :class:`ConfigurationError` for types that
-        do not pass through JSON."""
+        """``function`` is None for a declared effect. Raises :class:`ConfigurationError` for non-JSON types."""
         self.name = name
         self.resource = resource
         self.payload = payload
@@ -53,15 +52,15 @@ class Effect(Generic[P, R]):
         return f"<Effect {self.resource}.{self.name}>"
 
     def __call__(self, context: EffectContext, payload: P) -> Any:
-        """Execute it directly, as the outbox would: for tests of a handler."""
+        """Call the handler directly, for example in a test."""
         if self._function is None:
             raise TypeError(f"effect {self.name!r} is executed by its resource")
         return self._function(context, payload)
 
-    # -- on the way in ------------------------------------------------------------------------------
+    # -- serialisation ------------------------------------------------------------------------------
 
     def encode(self, payload: P) -> bytes:
-        """Canonical JSON. Raises :class:`CommandInvalid` for a payload that does not fit the type; nothing was sent."""
+        """Encode as canonical JSON. Raises :class:`CommandInvalid` if the payload does not match its type."""
         try:
             if isinstance(self.payload, type) and self.payload is not Any and not _is_typed_dict(self.payload):
                 _check_instance(self.payload, payload)
@@ -75,7 +74,7 @@ class Effect(Generic[P, R]):
         return data
 
     def decode_result(self, result: bytes) -> R:
-        """Raises ValueError for a result that is no ``R``."""
+        """Raises ValueError if the result does not match ``R``."""
         value: R = self._results.decode(result or b"null")
         return value
 
@@ -86,7 +85,7 @@ class Effect(Generic[P, R]):
         return self._function is not None
 
     def handler(self) -> Handler:
-        """The function as a resource of kind ``python`` calls it: plain ones on its threads, others on the loop."""
+        """Wrap the function for a ``python`` resource, converting its payload and result."""
         function = self._function
         if function is None:
             raise AssertionError(f"effect {self.name!r} has no function")
@@ -107,17 +106,17 @@ class Effect(Generic[P, R]):
                     raise
                 payload = self._payloads.decode(dumps(raw))  # msgspec cannot convert an ExactNumber.
         except (msgspec.ValidationError, TypeError, ValueError) as error:
-            # Submitted by another version of the program. Nothing was done, and a node of that version may do it.
+            # Probably submitted by another version of the application, whose nodes can still execute it.
             raise Retryable(f"its payload does not fit {_name_of(self.payload)} on this node: {error}") from error
         return payload
 
     def described(self) -> dict[str, Any]:
-        """What nodes compare."""
+        """The definition that nodes compare."""
         return {"payload": _name_of(self.payload), "result": _name_of(self.result)}
 
 
 class Definer(Protocol[P]):
-    """What ``Outbox.effect(...)`` gives: it makes an :class:`Effect` of a function, async or plain."""
+    """The decorator returned by ``Outbox.effect``."""
 
     @overload
     def __call__(self, function: Callable[[EffectContext, P], Awaitable[R]], /) -> Effect[P, R]: ...
@@ -127,20 +126,20 @@ class Definer(Protocol[P]):
 
 
 def result_type_of(function: Callable[..., Any], effect: str) -> Any:
-    """The type that ``function`` says it returns; anything where it says nothing."""
-    # Of its own: the payload's type is known, and may well be one that cannot be looked up by name.
+    """The return annotation of ``function``, or ``Any``."""
+    # Resolve only the return type: the payload may be a local class that cannot be looked up by name.
     alone = SimpleNamespace(__annotations__={"return": inspect.get_annotations(function).get("return", Any)})
     try:
         return get_type_hints(alone, globalns=getattr(function, "__globals__", None)).get("return", Any)
     except Exception as error:
         raise ConfigurationError(
             f"effect {effect!r}: the return annotation of {function!r} cannot be read: {error}",
-            next_step="define the type at the top of a module",
+            next_step="define the type at module level",
         ) from error
 
 
 def _plain(result: Any) -> Any:
-    """As JSON has it. What cannot be said in JSON goes on as it is: the effect is done, and the resource says so."""
+    """Convert to JSON values if possible. The effect has already succeeded, so this must not fail it."""
     try:
         return plain(result)
     except InvalidValue:

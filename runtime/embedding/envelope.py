@@ -1,12 +1,12 @@
-"""What stands around an embedder's bytes, in the log and in the answer to a proposal.
+"""The encoding of proposals in the log, and of their responses.
 
 ::
 
     entry     magic, version, msgpack of Envelope
     answer    version, msgpack of Verdict
 
-An entry of another version stops the node that does not know it. One that has no magic was proposed by
-a program that knows nothing of this: it is refused where it is applied, on every node alike, and changes nothing.
+An entry with an unknown version stops the node. An entry without the magic did not come from ``Node.propose``:
+every node rejects it when applying it, and the state is unchanged.
 """
 
 from __future__ import annotations
@@ -25,20 +25,22 @@ _VERDICT_HEAD = bytes((FORMAT_VERSION,))
 
 
 class Retention(NamedTuple):
-    """How long ids of proposals are remembered: until one of the three is passed. It goes with every proposal that has
-    an id, so that no node judges by a setting of its own."""
+    """How long proposal ids are remembered. The oldest expire when any limit is exceeded.
+
+    The limits are stored with each proposal, so all nodes expire the same ids.
+    """
 
     ids: int = 100_000
-    """At most so many ids."""
+    """Maximum number of ids."""
     result_bytes: int = 64 << 20
-    """At most so many bytes of their results."""
+    """Maximum total size of their results."""
     seconds: int = 86_400
-    """At most for so long, in cluster time."""
+    """Maximum age, in cluster time."""
 
 
 class Envelope(NamedTuple):
     operation_id: str
-    """Empty: not to be recognised again."""
+    """Empty if the proposal is not deduplicated."""
     retention: Retention | None
     command: bytes
 
@@ -48,19 +50,19 @@ class Status(IntEnum):
     REUSED = 1
     """The id belongs to another command."""
     EXPIRED = 2
-    """The id is older than what is remembered: nobody can tell whether it was applied."""
+    """The id has expired, so it may have been applied before."""
     INVALID = 3
-    """No proposal of an embedded node."""
+    """The entry did not come from ``Node.propose``."""
     RESULT_LOST = 4
-    """Applied, but its result cannot be given."""
+    """Applied, but the result is unavailable."""
 
 
 class Verdict(NamedTuple):
-    """What became of a proposal where it was applied."""
+    """The outcome of applying a proposal."""
 
     status: int
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
-    """Where the command stands that was applied: the first one of its id."""
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
+    """Log index of the first proposal with this id."""
     term: int
     replayed: bool
     result: bytes
@@ -77,7 +79,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
 
 
 def decode_envelope(data: bytes, index: int) -> Envelope | None:
-    """None for bytes that are no envelope at all. Raises :class:`UnknownEntry`, and the node must stop."""
+    """Return None if ``data`` is not an envelope. Raises :class:`UnknownEntry`, which must stop the node."""
     if data[:3] != _MAGIC:
         return None
     if data[:4] != _HEAD:
@@ -97,10 +99,10 @@ def encode_verdict(verdict: Verdict) -> bytes:
 
 
 def decode_verdict(data: bytes) -> Verdict:
-    """Raises :class:`TransportError`: the node that answered is of another version, or has no such machine."""
+    """Raises :class:`TransportError` if the responding node has another format or no state machine."""
     if data[:1] != _VERDICT_HEAD:
-        raise TransportError("the node that answered does not know proposals of embedded nodes")
+        raise TransportError("the node that answered has no compatible embedded state machine")
     try:
         return _verdicts.decode(memoryview(data)[1:])
     except msgspec.DecodeError as error:
-        raise TransportError(f"an answer that cannot be read: {error}") from error
+        raise TransportError(f"cannot decode the response: {error}") from error

@@ -31,17 +31,17 @@ class Handle(Generic[R]):
 
     @property
     def operation_id(self) -> str:
-        """What to submit again under, after a lost answer or a crash; the key that the other side sees."""
+        """The id to reuse after a lost response or a crash. The resource sees it as the idempotency key."""
         return self._command.operation_id
 
     def __repr__(self) -> str:
         return f"<Handle {self.operation_id} of {self._effect!r}>"
 
     async def committed(self) -> Committed:
-        """Wait until it is committed and will be executed. Cancelling the wait does not stop it.
+        """Wait until the command is committed. Cancelling the wait does not cancel the command.
 
-        Raises :class:`OperationIdReused`; :class:`NoLeader`, :class:`Busy` and the like (certainly not committed);
-        :class:`OutcomeUnknown`.
+        Raises :class:`OperationIdReused`; a retryable error such as :class:`NoLeader` or :class:`Busy` (not committed);
+        or :class:`OutcomeUnknown`.
         """
         if not self._sending.done():
             await on_loop(self._sending.get_loop(), asyncio.wait([self._sending]))
@@ -60,11 +60,11 @@ class Handle(Generic[R]):
             answer = await self._submitter.submit(self._command, Wait.COMMITTED, None)
         return Committed(answer.index, answer.term, answer.replayed)
 
-    async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - covers tries on several nodes
-        """Wait until it has been executed, and return the first result of its id.
+    async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - covers retries
+        """Wait until the command has been executed, and return its result. A repeated id returns the first result.
 
-        Raises :class:`CommandFailed` (FAILED or DEAD), :class:`OutcomeUnknown` (not known within ``timeout`` seconds,
-        or in doubt), :class:`ResultLost`, and what :meth:`committed` raises.
+        Raises :class:`CommandFailed` (failed or dead), :class:`OutcomeUnknown` (in doubt, or unfinished after
+        ``timeout`` seconds), :class:`ResultLost`, or any error of :meth:`committed`.
         """
         await self.committed()
         answer = await self._submitter.submit(self._command, Wait.DONE, timeout)

@@ -1,4 +1,4 @@
-"""One start of an embedded node: everything that is made when it is entered, and ended when it is left."""
+"""The components of a running embedded node, from start to close."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .watch import Watch
 
 
 class Life:
-    """Belongs to the loop that it was made on."""
+    """Bound to the event loop that created it."""
 
     def __init__(self, configuration: NodeConfiguration, parts: Parts, *, timeout_s: float) -> None:
         """Opens the data directory and reads the log. Raises what :class:`ComposedNode` raises."""
@@ -57,10 +57,13 @@ class Life:
         failed = self.composed.loop.failed
         return as_error(failed.result()) if failed.done() else None
 
-    def check(self) -> None:
-        """Raise if the node has failed or was closed."""
+    def raise_if_failed(self) -> None:
         if self.failure is not None:
             raise self.failure
+
+    def check(self) -> None:
+        """Raise if the node has failed or was closed."""
+        self.raise_if_failed()
         if self._closed or self.composed.loop.stopped:
             raise TransportError("the node was closed", next_step="create a new Node with the same data_dir")
 

@@ -1,6 +1,6 @@
-"""An embedder's state machine behind the entries of its kind, with the ids that it has seen (``raft.ports.Machine``).
+"""Adapts an application's state machine to ``raft.ports.Machine``, and deduplicates proposals.
 
-A snapshot is a head, parts of ids, and then the embedder's own chunks, unchanged.
+A snapshot holds a header, chunks of ids, and then the application's chunks, unchanged.
 """
 
 from __future__ import annotations
@@ -33,38 +33,43 @@ R_co = TypeVar("R_co", covariant=True)
 
 FORMAT_VERSION = 1
 RESULT_BYTES_MAX = 1 << 20
-"""A result that is larger is not given out: it would have to be kept for every id."""
+"""Larger results are dropped, because a result is stored for every id."""
 _MAGIC = b"fpm" + bytes((FORMAT_VERSION,))
 _IDS_IN_A_CHUNK = 1000
 _DIGEST = struct.Struct(">BQQQQ")
 
 
 class StateMachine(Protocol[C_contra, R_co]):
-    """A state that is replicated by applying the same commands in the same order on every node.
+    """Application state, replicated by applying the same commands in the same order on every node.
 
-    All three are called on the node's loop. What ``apply`` raises stops the node before the entry, and
-    every node alike: return application errors as results.
+    The methods are called on the node's loop. An exception from ``apply`` stops every node at that entry, so return
+    application errors as results.
     """
 
     def apply(self, index: int, term: int, command: C_contra) -> R_co:
-        """Apply the command at ``index``, appended in ``term``. Deterministic: no I/O, clock or randomness."""
+        """Apply a committed command. Must be deterministic: no I/O, clock or randomness."""
 
     def snapshot(self) -> Iterable[bytes]:
-        """The state as it is now. What is captured must not change any more; the chunks are drawn later and on
-        another thread, except those of a generator function, which are drawn at once."""
+        """Return the current state as chunks of bytes.
+
+        The iterable is consumed later on another thread, so it must not refer to state that can still change. A
+        generator function is the exception: it is consumed immediately.
+        """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the whole state by the chunks of a snapshot, cut as they were given. Raising stops the node. A
-        machine with a large state has ``prepare(chunks)`` as well, which reads them on another thread and touches
-        nothing, and ``adopt(prepared)``, which is short: then these two are called."""
+        """Replace the state with a snapshot, in the chunks that ``snapshot`` returned. An exception stops the node.
+
+        For a large state, also define ``prepare(chunks)``, which decodes on another thread without modifying the
+        machine, and a quick ``adopt(prepared)``. They are then called instead.
+        """
 
 
 @runtime_checkable
 class Digesting(Protocol):
-    """A state machine that can be compared: nodes whose digests differ after the same entries are detected."""
+    """A state machine with a digest, which lets nodes detect that their states have diverged."""
 
     def state_digest(self) -> bytes:
-        """A few bytes, equal exactly if the states are, and short to make: called every thousand entries."""
+        """Return a short digest of the state. It must be cheap: it is called every thousand entries."""
 
 
 class _Head(NamedTuple):
@@ -74,7 +79,7 @@ class _Head(NamedTuple):
 
 
 class EmbeddedMachine(Generic[C, R]):
-    """Decodes, recognises, applies, remembers."""
+    """Decodes, deduplicates and applies proposals."""
 
     def __init__(self, machine: StateMachine[C, R], commands: Codec[C], results: Codec[R]) -> None:
         self._machine = machine
@@ -82,17 +87,17 @@ class EmbeddedMachine(Generic[C, R]):
         self._results = results
         self.ids = Ids()
         self.applied = 0
-        """Commands that the embedder's machine was given."""
+        """Number of commands applied to the application's machine."""
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
 
     def apply(self, entry: Entry) -> bytes:
-        """The encoded :class:`Verdict`. Raises what the embedder's machine or codec raises, with the ids untouched."""
+        """Return the encoded :class:`Verdict`. If the machine or codec raises, the ids are unchanged."""
         envelope = decode_envelope(entry.data, entry.index)
         if envelope is None:
             return encode_verdict(
-                Verdict(Status.INVALID, entry.index, entry.term, False, b"", "no proposal of an embedded node")
+                Verdict(Status.INVALID, entry.index, entry.term, False, b"", "not proposed by an embedded node")
             )
         operation_id = envelope.operation_id
         if not operation_id or envelope.retention is None:
@@ -101,9 +106,9 @@ class EmbeddedMachine(Generic[C, R]):
         digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
         known = self.ids.find(operation_id)
         if known is not None:
-            return encode_verdict(_again(known, digest))
+            return encode_verdict(_repeat_verdict(known, digest))
         if self.ids.is_expired(operation_id):
-            detail = f"operation id {operation_id!r} is older than what is remembered: it may have been applied before"
+            detail = f"operation id {operation_id!r} has expired: it may have been applied before"
             return encode_verdict(Verdict(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
         status, result, detail = self._apply(entry, envelope)
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
@@ -119,7 +124,7 @@ class EmbeddedMachine(Generic[C, R]):
         self.applied += 1
         try:
             data = self._results.encode(result)
-        except Exception as error:  # The state has changed on every node: that cannot be taken back.
+        except Exception as error:  # The command is already applied and cannot be undone.
             _LOG.warning("result cannot be encoded", index=entry.index, error=str(error))
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {error}"
         if len(data) > RESULT_BYTES_MAX:
@@ -128,33 +133,32 @@ class EmbeddedMachine(Generic[C, R]):
         return Status.APPLIED, data, ""
 
     def state_digest(self) -> bytes:
-        """Of the ids, the count, and the embedder's state where that can be compared."""
+        """Covers the ids, the command count and the application's digest, if it has one."""
         head = _DIGEST.pack(FORMAT_VERSION, self.applied, len(self.ids), self.ids.last_index, self.ids.forgotten_ns)
         return head if self._user_digest is None else head + self._user_digest()
 
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterable[bytes]:
-        """Captured when this returns."""
+        """Capture the current state."""
         records = self.ids.records()
         count = -(-len(records) // _IDS_IN_A_CHUNK)
         head = _MAGIC + msgspec.msgpack.encode(_Head(self.applied, self.ids.forgotten_ns, count))
         chunks = self._machine.snapshot()
         if inspect.isgeneratorfunction(self._machine.snapshot):
-            # None of its lines has run yet: later they would see another state, and on another thread.
+            # A generator has not run yet, and would later see a different state.
             chunks = list(chunks)
         return chain((head,), _parts(records), chunks)
 
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
-        """A snapshot's state, read. Touches neither this nor, unless it can prepare, the embedder's machine: may run
-        on any thread. Raises :class:`StorageCorrupt`, :class:`StorageFormatUnknown`."""
+        """Decode a snapshot on any thread. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
         reading = iter(chunks)
         first = next(reading, b"")
         if first[:3] != _MAGIC[:3]:
             return _after_plain_log([first, *reading])
         if first[:4] != _MAGIC:
             raise StorageFormatUnknown(
-                f"state of an embedded machine of format {first[3] if len(first) > 3 else '-'}; this version reads "
+                f"the state machine snapshot has format {first[3] if len(first) > 3 else '-'}; this version reads "
                 f"{FORMAT_VERSION}",
                 next_step="install the version that wrote it",
             )
@@ -168,8 +172,7 @@ class EmbeddedMachine(Generic[C, R]):
         return Prepared(Ids(records, head.forgotten_ns), head.applied, state, is_initial=False)
 
     def adopt(self, prepared: Prepared) -> None:
-        """Replace the whole state, and leave the old ids in ``prepared``. Raises what the embedder's machine raises:
-        the node stops then, and nobody sees what it has."""
+        """Replace the state, leaving the old ids in ``prepared``. An exception stops the node."""
         machine = self._machine
         if not prepared.is_initial:
             if isinstance(machine, PreparingMachine):
@@ -180,7 +183,6 @@ class EmbeddedMachine(Generic[C, R]):
         self.applied = prepared.applied
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Both, one after the other."""
         self.adopt(self.prepare(chunks))
 
 
@@ -195,21 +197,21 @@ class Prepared:
     is_initial: bool
 
     def discard(self) -> None:
-        """Free it. For another thread than the loop's: there may be a hundred thousand ids."""
+        """Free the contents. Call it off the event loop, since there may be many ids."""
         self.ids, self.state = Ids(), None
 
 
 def _after_plain_log(chunks: list[bytes]) -> Prepared:
-    """A node that had no state machine until now. Nothing may have been proposed: it would be missing here."""
+    """Accept the snapshot of a node without a state machine, unless it covers proposals, which would be lost."""
     if PlainLog.prepare(chunks):
         raise StorageFormatUnknown(
-            "entries were proposed here while the node had no state machine, and a snapshot has taken their place",
+            "the snapshot covers entries that were proposed while the node had no state machine",
             next_step="start it without one, or with a new data directory",
         )
     return Prepared(Ids(), 0, None, is_initial=True)
 
 
-def _again(known: Remembered, digest: bytes) -> Verdict:
+def _repeat_verdict(known: Remembered, digest: bytes) -> Verdict:
     if known.digest == digest:
         return Verdict(known.status, known.index, known.term, True, known.result, known.detail)
     detail = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"

@@ -1,4 +1,4 @@
-"""A node of a cluster inside a program of its own."""
+"""A cluster node embedded in an application."""
 
 from __future__ import annotations
 
@@ -33,24 +33,23 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 TIMEOUT_S = 30.0
-"""How long a proposal, a submission or a read may take that names no other time."""
+"""Default timeout of proposals, submissions and reads."""
 PAGE_ENTRIES = 1000
-REMEMBER = Retention()
+DEFAULT_RETENTION = Retention()
 READ_PAUSE_S = 0.05
-"""Before a read that nobody confirmed is asked again, unless who leads changes sooner."""
+"""Delay before retrying an unconfirmed read, unless the leader changes first."""
 
 
 class Node(Generic[C, R]):
-    """A node of a cluster in this program: an async context manager, which runs on the loop that it is entered on.
+    """A cluster node in this process. Enter it once with ``async with``; it runs on that event loop.
 
-    ``settings`` are :class:`NodeSettings` or the path of a configuration file, whose resources are served then as
-    well. ``machine`` is the embedder's :class:`StateMachine`, new and empty; ``commands`` and ``results`` make bytes
-    of what it takes and gives (by default msgpack, of the types that its ``apply`` is annotated with). Opening the log
-    holds the loop for as long as it takes. A node is entered once. A machine that an earlier node has used is reset
-    to its initial snapshot. The methods may be called on any event loop of the process.
+    ``settings`` is a :class:`NodeSettings` or the path of a configuration file, which may also define resources.
+    ``machine`` is your :class:`StateMachine` in its initial state; one that an earlier node used is reset to its
+    initial snapshot. ``commands`` and ``results`` are its codecs, by default msgpack for the types in the annotations
+    of ``apply``. Opening the log blocks the loop. Methods may be called from any event loop in the process.
 
-    A node that fails (its disk, its state machine) stops acting, ends everything that waits, and raises its error
-    from :meth:`stopped`, from whatever is asked of it later, and from ``async with`` at the end.
+    If the disk or the state machine fails, the node stops and pending calls fail. The error is raised by
+    :meth:`stopped`, by later calls, and on leaving ``async with``.
     """
 
     @overload
@@ -84,13 +83,13 @@ class Node(Generic[C, R]):
         outbox: Outbox | None = None,
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
-        retention: Retention = REMEMBER,
+        retention: Retention = DEFAULT_RETENTION,
         lease_reads: bool = False,
     ) -> None:
-        """``lease_reads`` lets ``consistency="lease"`` be answered without asking a quorum, on the same terms on every
+        """``lease_reads`` allows ``consistency="lease"`` reads without a quorum round trip. Use the same value on every
         node (docs/guarantees.md). Raises :class:`ConfigurationError`."""
         if min(retention) < 1:
-            raise ConfigurationError(f"every limit of a retention must be at least 1, not {tuple(retention)}")
+            raise ConfigurationError(f"every Retention limit must be at least 1, not {tuple(retention)}")
         self._configuration = configuration_of(settings)
         self._retention = retention
         self._lease_reads = lease_reads
@@ -99,7 +98,7 @@ class Node(Generic[C, R]):
         if machine is not None:
             check_methods(machine)
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
-            self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # One of the two is there.
+            self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # One of them is set.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Likewise.
             self._machine = EmbeddedMachine(machine, self._commands, self._results)
         self._life: Life | None = None
@@ -107,12 +106,14 @@ class Node(Generic[C, R]):
         self._user_machine = machine
         self._use: MachineUse | None = None
 
-    # -- life ---------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Node[C, R]:
-        """Open the log and begin to take part. Raises :class:`ConfigurationError`, :class:`StorageError`."""
+        """Open the log and start the node. Raises :class:`ConfigurationError` or :class:`StorageError`."""
         if self._life is not None:
-            raise ConfigurationError("a node is entered once", next_step="create a new Node with the same data_dir")
+            raise ConfigurationError(
+                "a node can only be entered once", next_step="create a new Node with the same data_dir"
+            )
         outbox = self._outbox
         parts = Parts(machine=self._machine, lease_reads=self._lease_reads)
         if outbox is not None:
@@ -134,16 +135,15 @@ class Node(Generic[C, R]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
-        failure = self._begun.failure
-        if error is None and failure is not None:
-            raise failure
+        if error is None:
+            self._begun.raise_if_failed()
 
     @at_home
     async def close(self, *, hand_over: bool = True) -> None:
-        """End what ``async with`` would end. Idempotent and bounded (some seconds).
+        """Stop the node, as leaving ``async with`` does. Idempotent, and bounded by timeouts of a few seconds.
 
-        ``hand_over``: finish effects under way and give leadership away first, else the others find out by their
-        election timeout. What still waits hears that its outcome is unknown, or that it was not begun.
+        With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
+        election timeout. Pending calls fail with an error that says whether they may have taken effect.
         """
         life = self._life
         use, self._use = self._use, None
@@ -163,8 +163,7 @@ class Node(Generic[C, R]):
         life = self._begun
         while not life.watch.ended:
             await life.watch.leadership_changed()
-        if life.failure is not None:
-            raise life.failure
+        life.raise_if_failed()
 
     @property
     def _begun(self) -> Life:
@@ -186,17 +185,16 @@ class Node(Generic[C, R]):
         command: C,
         *,
         id: str | UUID | None = None,
-        timeout: float | None = None,  # noqa: ASYNC109 - covers tries on several nodes
+        timeout: float | None = None,  # noqa: ASYNC109 - covers retries
     ) -> Applied[R]:
-        """Have ``command`` committed and applied, on whichever node this is; ``timeout`` in seconds, by default 30.
+        """Commit and apply ``command``. Works on any node. ``timeout`` is in seconds (default 30).
 
-        With ``id`` it is applied once, however often it is proposed, on whatever nodes, across changes of leader and
-        restarts, for as long as ids are remembered (:class:`Retention`): again it gives the first result. Without,
-        a lost answer leaves open whether it was applied.
+        With an ``id`` the command is applied once, across nodes, failovers and restarts, and repeats return the first
+        result until the id expires (:class:`Retention`). Without one, a lost response leaves the outcome unknown.
 
-        Raises :class:`CommandInvalid`, :class:`OperationIdReused`, :class:`OperationIdExpired` (refused);
-        :class:`NoLeader`, :class:`Busy`, :class:`LeadershipLost` (certainly not applied); :class:`OutcomeUnknown`;
-        :class:`ResultLost`; and the error that stopped the node.
+        Raises :class:`CommandInvalid`, :class:`OperationIdReused` or :class:`OperationIdExpired` (refused);
+        :class:`NoLeader`, :class:`Busy` or :class:`LeadershipLost` (not applied, safe to retry);
+        :class:`OutcomeUnknown`; :class:`ResultLost`; or the error that stopped the node.
         """
         life = self._alive
         if self._machine is None:
@@ -213,19 +211,21 @@ class Node(Generic[C, R]):
         query: Callable[[], T],
         *,
         consistency: str = "linearizable",
-        timeout: float | None = None,  # noqa: ASYNC109 - as of propose
+        timeout: float | None = None,  # noqa: ASYNC109 - covers retries
     ) -> T:
-        """What ``query()`` returns, called on the node's loop once the state here is as ``consistency`` wants it.
+        """Return ``query()``, called on the node's loop once the local state satisfies ``consistency``.
 
-        ``linearizable``: it holds everything that was committed before this was called, on any node. ``lease``: the
-        same from the leader's lease where the node allows it. ``stale``: as it happens to be here, at most
-        ``status.age_s`` old. The query must not block and must not change the state; what it raises is raised here.
+        ``linearizable`` sees everything committed before this call, on any node. ``lease`` does the same using the
+        leader's lease, if ``lease_reads`` is set. ``stale`` reads the local state, at most ``status.age_s`` old. The
+        query must not block or modify the state. Its exceptions propagate to the caller.
 
-        Raises :class:`NoLeader` if no quorum confirmed it within ``timeout`` seconds: nothing was done.
+        Raises :class:`NoLeader` if no quorum confirms the read within ``timeout`` seconds (default 30).
         """
         life = self._alive
         if consistency not in list(Consistency):
-            raise ConfigurationError(f"consistency {consistency!r}", next_step="one of: " + ", ".join(Consistency))
+            raise ConfigurationError(
+                f"unknown consistency {consistency!r}", next_step="one of: " + ", ".join(Consistency)
+            )
         within_s = TIMEOUT_S if timeout is None else timeout
         why = "no answer"
         try:
@@ -239,17 +239,20 @@ class Node(Generic[C, R]):
                     await life.watch.leadership_changed(within_s=READ_PAUSE_S)
         except TimeoutError as error:
             if not limit.expired():
-                raise  # The query's own.
+                raise  # Raised by the query itself.
             raise NoLeader(
-                f"no quorum confirmed a read within {within_s:g} s: {why}", next_step='or consistency="stale"'
+                f"no quorum confirmed a read within {within_s:g} s: {why}",
+                next_step='retry, or use consistency="stale"',
             ) from error
 
-    # -- what happens -------------------------------------------------------------------------------
+    # -- observation --------------------------------------------------------------------------------
 
     @iterates_at_home
     async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C], None]:
-        """The commands of the state machine from log index ``start`` on, as they are applied here, for ever; ends
-        when the node is closed. Raises :class:`NotFound` if a snapshot has taken the place of what was asked for."""
+        """Yield the state machine's commands from log index ``start`` as they are applied, until the node closes.
+
+        Raises :class:`NotFound` if the requested entries have been compacted.
+        """
         life = self._alive
         at = max(start, 1)
         while not life.watch.ended:
@@ -258,11 +261,10 @@ class Node(Generic[C, R]):
                 yield entry
             if at > life.composed.loop.applier.last_applied:
                 await life.watch.entries_applied()
-        if life.failure is not None:
-            raise life.failure
+        life.raise_if_failed()
 
     async def _page(self, life: Life, at: int) -> tuple[list[LogEntry[C]], int]:
-        """The commands among the entries from ``at`` on that are applied, and where to go on."""
+        """Return one page of applied commands from index ``at``, and the next index."""
         body = await life.connection.call("log.entries", {"after_index": at - 1, "limit": PAGE_ENTRIES})
         if body["first_index"] > at:
             raise NotFound(
@@ -283,25 +285,26 @@ class Node(Generic[C, R]):
 
     @iterates_at_home
     async def leadership(self) -> AsyncGenerator[Leadership, None]:
-        """Who leads, now and after each change, until the node ends. A slow reader may miss a change, but
-        never that a term has ended: the terms differ."""
+        """Yield the current leadership and each change, until the node stops.
+
+        A slow consumer may miss a change, but can detect that by comparing terms.
+        """
         life = self._alive
-        told: Leadership | None = None
+        previous: Leadership | None = None
         while True:
             now = life.watch.leadership()
-            if now != told:
-                told = now
+            if now != previous:
+                previous = now
                 yield now
             elif life.watch.ended:
                 break
             else:
                 await life.watch.leadership_changed()
-        if life.failure is not None:
-            raise life.failure
+        life.raise_if_failed()
 
     @at_home
     async def led(self) -> Leadership:
-        """Wait until somebody is known to lead, and this node, if it is the one, knows all that was committed."""
+        """Wait until a leader is known and, if it is this node, has applied all committed entries."""
         life = self._alive
         while not life.watch.ended:
             now = life.watch.leadership()
@@ -312,15 +315,16 @@ class Node(Generic[C, R]):
 
     @at_home
     async def hand_over(self, target: str = "") -> str:
-        """Give leadership to ``target``, or to whoever has the most of the log; returns who leads then.
+        """Transfer leadership to ``target``, by default the most up-to-date voter, and return the new leader's id.
 
-        Raises :class:`NotLeader`, :class:`TransferRefused`, :class:`OutcomeUnknown`."""
+        Raises :class:`NotLeader`, :class:`TransferRefused` or :class:`OutcomeUnknown`.
+        """
         body = await self._alive.connection.call("cluster.transfer_leader", {"target": target, "timeout_s": TIMEOUT_S})
         return str(body["leader"])
 
     @property
     def status(self) -> NodeStatus:
-        """As this node knows it now."""
+        """This node's current view of itself and the cluster."""
         life = self._begun
         loop, stopped = life.composed.loop, life.composed.loop.stopped
         raft = loop.raft

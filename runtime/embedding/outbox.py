@@ -1,4 +1,4 @@
-"""The outbox as an embedder sees it: typed effects, and commands for them."""
+"""The embedded outbox: define typed effects and submit commands for them."""
 
 from __future__ import annotations
 
@@ -31,10 +31,9 @@ C = TypeVar("C", bound=ClaimHook)
 class Outbox:
     """Defines external effects and submits commands for them. Belongs to one :class:`Node`.
 
-    ``handlers_on`` says where async handlers run: ``"own"``, a loop on a thread of its own, which a handler that
-    blocks holds up, but never the node's; ``"node"``, the loop that the node was started on, for handlers that
-    never block; or a loop of the embedder's that runs on another thread. Plain functions run on threads of
-    their resource in any case.
+    ``handlers_on`` selects the event loop for async handlers: ``"own"`` is a dedicated thread, where a blocking handler
+    cannot stall the node; ``"node"`` is the node's loop, for handlers that never block. You can also pass a loop that
+    runs on another thread. Synchronous handlers always run in their resource's thread pool.
     """
 
     def __init__(self, *, handlers_on: HandlerLoop = "own") -> None:
@@ -58,14 +57,17 @@ class Outbox:
         required: bool = True,
         activation_timeout_s: float = 30.0,
     ) -> None:
-        """A resource whose effects are functions of this program. ``guarantee`` is what the other side enforces:
-        ``fenced``, ``keyed``, or ``naked`` with ``allow_duplicates``. Raises :class:`ConfigurationError`."""
+        """Add a resource whose effects are Python functions, registered with :meth:`effect`.
+
+        ``guarantee`` is what the external system enforces: ``fenced``, ``keyed``, or ``naked``, which requires
+        ``allow_duplicates``. Raises :class:`ConfigurationError`.
+        """
         if guarantee not in list(Guarantee):
-            raise ConfigurationError(f"guarantee {guarantee!r}", next_step="one of: " + ", ".join(Guarantee))
+            raise ConfigurationError(f"unknown guarantee {guarantee!r}", next_step="one of: " + ", ".join(Guarantee))
         if guarantee == Guarantee.NAKED and not allow_duplicates:
             raise ConfigurationError(
-                f"resource {name!r} is naked: nothing recognises a repeated effect there",
-                next_step="pass the operation id on as a key and declare it keyed, or set allow_duplicates=True",
+                f"resource {name!r} is naked: it cannot detect a repeated effect",
+                next_step="use the operation id as a key and declare it keyed, or set allow_duplicates=True",
             )
 
         def make(cluster_id: str) -> Resource:
@@ -93,8 +95,11 @@ class Outbox:
         required: bool = True,
         activation_timeout_s: float = 30.0,
     ) -> None:
-        """A SQLite file as a ``fenced`` resource: each effect is a statement, whose ``:names`` are fields of the
-        payload. ``schema`` is run at every opening and must be harmless to repeat."""
+        """Add a SQLite database as a ``fenced`` resource.
+
+        Each effect is a SQL statement whose ``:name`` parameters are payload fields. ``schema`` is executed whenever
+        the database is opened, so it must be idempotent.
+        """
         definitions = {effect: SqliteEffect(sql) for effect, sql in effects.items()}
 
         def make(cluster_id: str) -> Resource:
@@ -113,7 +118,7 @@ class Outbox:
         required: bool = True,
         activation_timeout_s: float = 30.0,
     ) -> None:
-        """Any resource (``raft.ports.Resource``): ``make(cluster_id)`` makes it, when the node is started."""
+        """Add a custom :class:`Resource`. The node calls ``make(cluster_id)`` when it starts."""
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s))
 
     def _attach(self, name: str, attached: Attached) -> None:
@@ -133,17 +138,17 @@ class Outbox:
         retry: Retry | None = None,
         timeout: float | None = None,
     ) -> Definer[P]:
-        """Decorates ``async def handler(context: EffectContext, payload: P) -> R``, or a plain function.
+        """Register the decorated ``handler(context: EffectContext, payload: P) -> R``, which may be async.
 
-        ``payload`` is a dataclass, a msgspec struct, a typed dict or any type that passes through JSON; so must R.
-        ``retry`` is this effect's own, else the resource's. ``timeout`` bounds one call, in seconds (default 30).
+        ``payload`` and ``R`` must be JSON-serialisable types, such as dataclasses, msgspec structs or typed dicts.
+        ``retry`` replaces the resource's policy for this effect. ``timeout`` limits one call, in seconds (default 30).
         Raises :class:`ConfigurationError`.
         """
         attached = self._attached.get(resource)
         if attached is None or attached.guarantee is None:
             raise ConfigurationError(
-                f"effect {name!r}: the outbox has no resource {resource!r} of handlers",
-                next_step=f"first: outbox.handlers({resource!r}, guarantee=...)",
+                f"effect {name!r}: the outbox has no handler resource {resource!r}",
+                next_step=f"first call outbox.handlers({resource!r}, guarantee=...)",
             )
 
         def define(function: Callable[..., Any]) -> Effect[P, Any]:
@@ -172,21 +177,27 @@ class Outbox:
     def declare(
         self, name: str, *, resource: str, payload: type[P], result: Any = Any, retry: Retry | None = None
     ) -> Effect[P, Any]:
-        """Give types to an effect that the resource defines: a SQL statement, or one in the configuration file."""
+        """Declare the types of an effect that its resource implements, such as SQL in the configuration file.
+
+        ``retry`` replaces the resource's policy for this effect.
+        """
         own = None if retry is None else retry.policy()
         effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own)
         self._add(effect)
         return effect
 
     def claim(self, *, resource: str) -> Callable[[C], C]:
-        """Decorates ``async def claim(context: ClaimContext)``, or a plain function, of a ``fenced`` resource of
-        handlers: it tells the other side of a new leader's token before anything is executed under it, and raises
-        ``StaleLeader`` where that has accepted a higher one. Raises :class:`ConfigurationError`."""
+        """Register the decorated ``claim(context: ClaimContext)``, which may be async, for a ``fenced`` resource.
+
+        A new leader calls it before executing any effect. It must send the token to the external system, and raise
+        ``StaleLeader`` if that has accepted a higher one. Raises :class:`ConfigurationError` unless the resource was
+        added with :meth:`handlers`.
+        """
         attached = self._attached.get(resource)
         if attached is None or attached.guarantee is not Guarantee.FENCED:
             raise ConfigurationError(
-                f"the outbox has no fenced resource {resource!r} of handlers to claim",
-                next_step=f"first: outbox.handlers({resource!r}, guarantee='fenced')",
+                f"the outbox has no fenced handler resource {resource!r}",
+                next_step=f"first call outbox.handlers({resource!r}, guarantee='fenced')",
             )
 
         def define(function: C) -> C:
@@ -216,12 +227,13 @@ class Outbox:
     async def submit(
         self, effect: Effect[P, R], payload: P, *, id: str | UUID | None = None, lane: str | None = None
     ) -> Handle[R]:
-        """Submit a command, on any node. It is on its way when this returns; ``handle.committed()`` says when it can
-        be relied on. Without ``id`` a new one is made (UUIDv7): then a repeat is another command.
-        It may be called on any event loop, so a handler can submit the next command.
+        """Submit a command in the background, from any node or event loop, including from a handler.
 
-        Raises :class:`CommandInvalid`, and nothing was sent, for a payload that does not fit, and the error of a
-        node that has stopped.
+        The command is durable only once ``handle.committed()`` returns. Pass ``id`` to make retries safe: the default
+        is a new UUIDv7 for each call. Commands in the same ``lane`` execute in order.
+
+        Raises :class:`CommandInvalid` for an invalid payload, before sending anything, or the error that stopped the
+        node.
         """
         if self._effects.get(effect.resource, {}).get(effect.name) is not effect:
             raise ConfigurationError(f"{effect!r} was defined on another outbox")
@@ -235,9 +247,9 @@ class Outbox:
     # -- for the node -------------------------------------------------------------------------------
 
     def bind(self, submitter: Submissions) -> None:
-        """Raises :class:`ConfigurationError` if another node has it."""
+        """Raises :class:`ConfigurationError` if the outbox is bound to another node."""
         if self._submitter is not None:
-            raise ConfigurationError("the outbox belongs to another node", next_step="make one for each node")
+            raise ConfigurationError("the outbox belongs to another node", next_step="create one for each node")
         self._submitter = submitter
         self._home = Home()
 
@@ -247,7 +259,7 @@ class Outbox:
             self._submitter = self._home = None
 
     def resources(self, cluster_id: str) -> dict[str, Resource]:
-        """New adapters, for one start of a node. Raises :class:`ConfigurationError`."""
+        """Create the adapters for a starting node. Raises :class:`ConfigurationError`."""
         resources = {name: attached.make(cluster_id) for name, attached in self._attached.items()}
         for name, made in resources.items():
             unknown = sorted(set(self._effects.get(name, ())) - made.effects)
@@ -270,7 +282,7 @@ class Outbox:
         return {name: attached.activation_policy() for name, attached in self._attached.items()}
 
     def described(self) -> dict[str, Any]:
-        """What nodes of one cluster should agree on, JSON-like, by resource."""
+        """The definitions that nodes compare, as JSON values by resource name."""
         described = {name: each.described(self._effects.get(name, {})) for name, each in self._attached.items()}
         for name in self._claims:
             described[name]["claim"] = True

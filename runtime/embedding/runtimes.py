@@ -1,4 +1,4 @@
-"""Where an embedder's handlers run: on a thread of their own, on the node's loop, or on another loop."""
+"""Selects the event loop that runs async handlers."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def runtime_on(choice: HandlerLoop) -> Callable[[asyncio.AbstractEventLoop, Last
         return lambda loop, last: LocalRuntime(loop)
     if isinstance(choice, asyncio.AbstractEventLoop):
         return lambda loop, last: LocalRuntime(loop) if choice is loop else LoopRuntime(loop, choice, last)
-    raise ConfigurationError(f"handlers_on={choice!r}", next_step='"own", "node", or a running event loop')
+    raise ConfigurationError(f"invalid handlers_on={choice!r}", next_step='"own", "node", or a running event loop')
 
 
 class LoopRuntime:
-    """Effects on a loop of the embedder's, which runs on another thread than the node's and is not closed here."""
+    """Runs effects on an application's event loop in another thread. Does not close that loop."""
 
     def __init__(
         self, node_loop: asyncio.AbstractEventLoop, loop: asyncio.AbstractEventLoop, last: Callable[[], Any]

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.core.options import SECOND
 from ...raft.node.command_log import Lines
 from ...resources.common.settings import parse_address, parse_name
 from ..config import (
@@ -22,45 +23,42 @@ from ..config import (
 )
 from ..config_file import load
 
-_S = 1_000_000_000
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """One node of a cluster. Addresses are ``host:port``, times seconds; what is left out is as in a file."""
+    """Settings of one node. Addresses are ``host:port``. Defaults match those of the configuration file."""
 
     cluster_id: str
-    """The same on every node, and of no other cluster."""
+    """Unique to the cluster, and the same on all its nodes."""
     node_id: str
     data_dir: Path | str
-    """The folder of this node's log. One node's alone."""
+    """Directory for the log and snapshots. Each node needs its own."""
     peer: str
-    """Where the other nodes reach this one."""
+    """Address for Raft traffic from other nodes."""
     client: str
-    """Where clients and the other nodes' proposals reach it."""
+    """Address for clients and forwarded proposals."""
     http: str = ""
-    """Where `/livez`, `/readyz`, `/leader` and `/metrics` are served; nowhere if empty."""
+    """Address for `/livez`, `/readyz`, `/leader` and `/metrics`; empty to disable."""
     peers: Mapping[str, str] = field(default_factory=dict)
-    """``peer`` of every other node, by node id."""
+    """The ``peer`` address of every other node, by node id."""
     join: bool = False
-    """A new node of a cluster that is there already: it waits to be added (``fencepost member add``)."""
+    """Wait to be added to an existing cluster with ``fencepost member add``."""
     heartbeat_s: float = 0.1
     election_timeout_s: float = 1.0
     snapshot_entries: int = 100_000
-    """A snapshot is taken, and the log before it given up, after so many entries; 0 for never."""
+    """Take a snapshot and compact the log after this many entries; 0 to disable."""
     retained_entries: int = 10_000
-    """Entries kept in front of a snapshot."""
+    """Entries kept after compaction, for lagging followers."""
     segment_bytes: int = 64 << 20
-    """Size at which a log file is closed and the next begun."""
-    retention_s: float = RETENTION_NS / _S
-    """How long a finished command is remembered; 0 for no limit. The leader's setting counts."""
+    """Size at which a new log segment is started."""
+    retention_s: float = RETENTION_NS / SECOND
+    """How long a finished command is remembered; 0 for no limit. The leader's setting applies."""
     retention_count: int = RETENTION_COUNT
     """Maximum finished commands remembered once ten minutes old; 0 for no limit."""
 
 
 def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
-    """The configuration that ``settings`` mean, or that the file named by it holds (with the environment's
-    ``FENCEPOST_*``, as for ``fencepost node start``). Raises :class:`ConfigurationError`."""
+    """Convert ``settings``, or load a file with ``FENCEPOST_*`` overrides. Raises :class:`ConfigurationError`."""
     if not isinstance(settings, NodeSettings):
         return load(Path(settings))
     try:
@@ -75,17 +73,18 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             peer=settings.peer,
             client=settings.client,
             http=settings.http,
-            # The log of an embedding program is its own.
+            # Keep per-command lines out of the application's log.
             log_commands=Lines.NONE.value,
         ),
         peers=dict(sorted(settings.peers.items())),
         raft=RaftConfiguration(
-            heartbeat_ns=int(settings.heartbeat_s * _S), election_timeout_ns=int(settings.election_timeout_s * _S)
+            heartbeat_ns=int(settings.heartbeat_s * SECOND),
+            election_timeout_ns=int(settings.election_timeout_s * SECOND),
         ),
         storage=StorageConfiguration(segment_bytes=settings.segment_bytes),
         snapshots=SnapshotsConfiguration(entries=settings.snapshot_entries, retained=settings.retained_entries),
         outbox=OutboxConfiguration(
-            retention_ns=int(settings.retention_s * _S), retention_count=settings.retention_count
+            retention_ns=int(settings.retention_s * SECOND), retention_count=settings.retention_count
         ),
     )
 

@@ -40,7 +40,7 @@ _LOG = get_logger("fencepost.embedding")
 R = TypeVar("R")
 
 PAUSE_S = 0.05
-"""After a lost answer, before the same is asked again."""
+"""Delay before retrying after a lost response."""
 
 
 class Submissions:
@@ -59,13 +59,12 @@ class Submissions:
         self._timeout_s = timeout_s
         self._tasks: set[asyncio.Task[Answer]] = set()
         self._ended: FencepostError | None = None
-        # Its own address only: the node itself knows who leads, and its hint is followed.
+        # The local address is enough: the node redirects to the leader.
         configuration = composed.configuration
         self._client = Client([configuration.node.client], cluster_id=configuration.cluster.id)
 
     async def end(self, error: FencepostError) -> None:
-        """End everything that waits, and refuse what comes, with ``error``. What this node had taken must have been
-        answered before."""
+        """Fail pending and future requests with ``error``. Stop the node first, so that it reports known outcomes."""
         if self._ended is not None:
             return
         self._ended = error
@@ -103,12 +102,12 @@ class Submissions:
             here=lambda: self._connection.submit(data, int(wait)),
             elsewhere=lambda left_s: self._client.submit(command, wait=wait, timeout_s=left_s),
             operation_id=command.operation_id,
-            repeats=False,  # The client has an id to repeat it by, and does so itself until it is too late.
+            repeats=False,  # The client already retries until the deadline.
         )
-        return await self._through(tries, timeout_s)
+        return await self._retry(tries, timeout_s)
 
     async def propose(self, data: bytes, operation_id: str, timeout_s: float | None) -> Answer:
-        """``operation_id`` stands in ``data`` as well; empty: a second try would not be recognised."""
+        """``operation_id`` is the id encoded in ``data``. Without one, an unknown outcome is not retried."""
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a command of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
         tries = _Tries(
@@ -117,11 +116,11 @@ class Submissions:
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
-        return await self._through(tries, timeout_s)
+        return await self._retry(tries, timeout_s)
 
     # -- one deadline over all tries ----------------------------------------------------------------
 
-    async def _through(self, tries: _Tries, timeout_s: float | None) -> Answer:
+    async def _retry(self, tries: _Tries, timeout_s: float | None) -> Answer:
         deadline = self._loop.time() + (self._timeout_s if timeout_s is None else timeout_s)
         unknown: OutcomeUnknown | None = None
         while True:
@@ -165,10 +164,10 @@ class Submissions:
 class _Tries:
     here: Callable[[], asyncio.Future[Answer]]
     elsewhere: Callable[[float], Awaitable[Answer]]
-    """Within so many seconds."""
+    """Takes a timeout in seconds."""
     operation_id: str
     repeats: bool
-    """Whether it may be tried again although it may have been executed."""
+    """Whether to retry after an unknown outcome."""
 
     def unknown(self, why: str) -> OutcomeUnknown:
         if self.operation_id:
@@ -179,7 +178,7 @@ class _Tries:
 
 
 def check_id(operation_id: str | UUID | None) -> str:
-    """Empty for None. Raises :class:`CommandInvalid` for what is no id."""
+    """Return the id as a string, empty for None. Raises :class:`CommandInvalid` for an invalid id."""
     if operation_id is None:
         return ""
     operation_id = id_text(operation_id)
@@ -188,7 +187,7 @@ def check_id(operation_id: str | UUID | None) -> str:
 
 
 def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
-    """What an answered proposal says. Raises the errors that :meth:`Node.propose` names."""
+    """Decode the response to a proposal. Raises the errors listed by :meth:`Node.propose`."""
     verdict = decode_verdict(answer.result)
     where = f"at index {verdict.index}"
     if verdict.status == Status.REUSED:
@@ -201,6 +200,6 @@ def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
         raise ResultLost(f"applied {where}, but {verdict.detail}")
     try:
         result = results.decode(verdict.result)
-    except Exception as error:  # A codec is the embedder's, and may raise anything.
-        raise ResultLost(f"applied {where}, but its result cannot be read here: {error}") from error
+    except Exception as error:  # A custom codec may raise anything.
+        raise ResultLost(f"applied {where}, but its result cannot be decoded: {error}") from error
     return Applied(result, verdict.index, verdict.term, verdict.replayed)

@@ -1,4 +1,4 @@
-"""What a node tells its embedder."""
+"""Values returned by the embedding API."""
 
 from __future__ import annotations
 
@@ -14,76 +14,78 @@ R_co = TypeVar("R_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Applied(Generic[R_co]):
-    """A command that was committed and applied, and what the state machine returned."""
+    """The result of a committed and applied proposal."""
 
     result: R_co
     index: int
-    """Its place in the log: the first one of its id."""
+    """Log index of the first proposal with this id."""
     term: int
     replayed: bool
-    """It had been applied under this id before: this is the first result, and nothing has changed now."""
+    """True if the id had already been applied: ``result`` is the original result and the state is unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogEntry(Generic[C_co]):
-    """A command as it stands in the log, applied. One that was sent twice under an id may stand there twice: the
-    first one took effect."""
+    """An applied log entry. A retried id can appear more than once, but only its first entry took effect."""
 
     index: int
     term: int
     time_ns: int
     """Cluster time, nanoseconds since the Unix epoch."""
     operation_id: str
-    """Empty where it was proposed without one."""
+    """Empty if the command was proposed without an id."""
     command: C_co
 
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """Who leads, as far as a node knows."""
+    """A node's view of the current leader."""
 
     leader: str
-    """The node's id; empty while nobody is known to lead."""
+    """The leader's node id; empty if unknown."""
     term: int
     leads: bool
-    """This node leads, and has committed and applied in its own term: it knows everything that was committed."""
+    """True if this node is the leader and has applied all entries committed in earlier terms."""
     token: FencingToken | None
-    """To act under, where ``leads``: ``(incarnation, term)``."""
+    """The fencing token ``(incarnation, term)`` if ``leads``, otherwise None."""
     _holds: Callable[[int], bool] = field(repr=False, compare=False)
 
     def holds(self) -> bool:
-        """Whether it leads in this very term still, and a quorum was heard within the lease. To be asked before each
-        action: it saves refusals, and it is the token at the resource that protects (docs/guarantees.md)."""
+        """Whether this node is still the leader in this term, with a valid lease.
+
+        Check it before each action to avoid rejected writes. Safety still depends on the resource checking the token
+        (docs/guarantees.md).
+        """
         return self.leads and self._holds(self.term)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """A node as it is now."""
+    """A node's status at one moment."""
 
     node_id: str
     role: str
-    """``follower``, ``pre-candidate``, ``candidate``, ``leader``; ``stopped``."""
+    """``follower``, ``pre-candidate``, ``candidate``, ``leader`` or ``stopped``."""
     term: int
     leader: str
-    """The node's id; empty while nobody is known to lead."""
+    """The leader's node id; empty if unknown."""
     commit_index: int
     applied_index: int
     age_s: float | None
-    """How old a stale read here may be, seconds; None if this node cannot tell."""
+    """Maximum age of a stale read on this node, in seconds; None if unknown."""
     voters: tuple[str, ...]
     learners: tuple[str, ...]
     resources: Mapping[str, str]
-    """How far each resource is activated here: ``follower``, ``fencing``, ``active`` …"""
+    """Each resource's activation state on this node, such as ``follower``, ``fencing`` or ``active``."""
     ready: bool
-    """It leads and every required resource is active, or it follows a leader."""
+    """True for a leader whose required resources are active, or a follower that knows its leader."""
 
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """Where a command of the outbox stands in the log for good."""
+    """The log position of a committed outbox command."""
 
     index: int
     term: int
     replayed: bool
-    """It had been committed under this id before."""
+    """True if the id had already been committed."""

@@ -37,11 +37,11 @@ class Watch(LoopObserver):
         return self._leads_in == term and self._loop.leads_in(term) and self._loop.holds_lease()
 
     async def leadership_changed(self, *, within_s: float | None = None) -> None:
-        """Returns as soon as who leads may have changed, or the node has ended, or ``within_s`` is over."""
+        """Wait until the leader may have changed, the node stops, or ``within_s`` passes."""
         await self._wait(self._for_leadership, within_s)
 
     async def entries_applied(self) -> None:
-        """Returns as soon as something more is applied, or the node has ended."""
+        """Wait until more entries are applied or the node stops."""
         await self._wait(self._for_entries, None)
 
     async def _wait(self, event: asyncio.Event, within_s: float | None) -> None:

@@ -363,7 +363,7 @@ async def test_resources_of_a_file_are_served_too(tmp_path: Path) -> None:
 
 def test_what_is_defined_wrongly_is_refused_at_once() -> None:
     outbox = Outbox()
-    with pytest.raises(ConfigurationError, match="no resource 'mail' of handlers"):
+    with pytest.raises(ConfigurationError, match="no handler resource 'mail'"):
         outbox.effect("send", resource="mail", payload=Mail)
     with pytest.raises(ConfigurationError, match="naked"):
         outbox.handlers("printer", guarantee="naked")
@@ -383,7 +383,7 @@ def test_a_claim_belongs_to_a_fenced_resource_of_handlers() -> None:
     outbox.handlers("keyed", guarantee="keyed")
     outbox.handlers("mail", guarantee="fenced")
     for wrong in ("keyed", "nothing"):
-        with pytest.raises(ConfigurationError, match=f"no fenced resource '{wrong}'"):
+        with pytest.raises(ConfigurationError, match=f"no fenced handler resource '{wrong}'"):
             outbox.claim(resource=wrong)
     before = outbox.described()
     outbox.claim(resource="mail")(lambda context: None)
