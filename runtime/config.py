@@ -22,7 +22,7 @@ from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAU
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterConfiguration:
-    id: str = setting("id", NAME, "the cluster's id, the same on every node; `fencepost cluster init` generates one")
+    id: str = setting("id", NAME, "the cluster's id, the same on every node; `fencepost cluster init` makes one")
     join: bool = setting(
         "join",
         BOOL,

@@ -51,7 +51,7 @@ raises(Applier, "apply", "apply")
 raises(FileLogStore, "_collect", "log writer")
 raises(Dispatcher, "pump", "dispatcher")
 raises(Dispatcher, "_executed", "completion of an effect")
-raises(PeerLink, "_dial", "peer sender")
+raises(PeerLink, "_failed", "peer sender")
 raises(ClientService, "submit", "client port")
 """
 
@@ -111,6 +111,7 @@ async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: C
     cluster.start()
     leader = (await cluster.ready())["node_id"]
     broken, other = (node for node in cluster.nodes if node != leader)
+    await cluster.caught_up(1)
     plant(cluster, broken, "peer sender")
     cluster.kill(other)  # So that the sender to it has to dial again.
     assert await cluster.exit_code(broken, within_s=10) == 1

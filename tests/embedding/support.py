@@ -136,7 +136,8 @@ class Embedded:
 
     def config_file(self, resources: str) -> Path:
         """Write the configuration of a single node."""
-        write_cluster(self.folder, self.peers, cluster_id="embedded", definitions=resources)
+        timing = '[raft]\nheartbeat = "50ms"\nelection_timeout = "300ms"\n'
+        write_cluster(self.folder, self.peers, cluster_id="embedded", definitions=timing + resources)
         return self.folder / "n1.toml"
 
     async def start(self, *names: str) -> None:
