@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from ..raft.core.options import SECOND, Options
-from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
+from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.logs import get_logger
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.command_log import Lines
@@ -23,7 +23,7 @@ from ..transport.handshake import LocalNode
 from ..transport.listener import ClientListener
 from ..transport.peers import PeerTransport
 from .assembly import AssembledNode, Ports, Settings
-from .config import NodeConfiguration, definitions_digest
+from .config import NodeConfiguration, definitions_digest, retry_policy
 from .definitions import make_resources
 from .parts import Parts
 
@@ -171,9 +171,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
     )
     retry, activation, dispatch = {}, {}, {}
     for name, each in configuration.resources.items():
-        retry[name] = RetryPolicy(
-            max_attempts=each.max_attempts, backoff_ns=each.backoff_ns, backoff_max_ns=each.backoff_max_ns
-        )
+        retry[name] = retry_policy(each)
         activation[name] = ActivationPolicy(each.required, each.activation_timeout_ns)
         dispatch[name] = DispatchPolicy(
             concurrency=each.calls_at_once,

@@ -134,7 +134,7 @@ BAD = [
             "n1.toml: cluster.id: missing: the cluster's id, the same on every node; "
             "`fencepost cluster init` makes one",
             "n1.toml: node.id: missing: this node's id, unique in the cluster",
-            "n1.toml: node.data_dir: missing: the folder of this node's log",
+            "n1.toml: node.data_dir: missing: directory for the log and snapshots",
             "n1.toml: node.peer: missing: host:port on which the other nodes reach this one",
             "n1.toml: node.client: missing: host:port on which clients reach this node",
         ],
