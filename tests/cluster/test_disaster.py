@@ -3,6 +3,8 @@ nodes and by what is protected."""
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 from collections.abc import Callable
 
 import pytest
@@ -16,6 +18,11 @@ from .support import FAST, LEDGER, credit, endpoints, fencepost, read_table
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
+PATIENT = """
+[raft]
+election_timeout = "3s"
+heartbeat = "50ms"
+"""
 SHARED = FAST + LEDGER.replace('"ledger.db"', '"../ledger.db"')
 """Two clusters in folders beside each other have one ledger."""
 
@@ -111,3 +118,40 @@ async def test_a_node_goes_on_alone_and_others_join_it_again(make_cluster: Calla
     await cluster.stop(survivor, "n5")
     rows = [row[0] for row in read_table(cluster.folder / "ledger.db", "entries")]
     assert rows == [*(f"before-{number}" for number in range(5)), "after"]
+
+
+async def test_a_second_process_over_a_copy_of_a_directory_is_refused_s57(
+    make_cluster: Callable[..., LocalCluster],
+) -> None:
+    # Patient, for a term that changes shall be due to the copy and not to a busy machine.
+    cluster = make_cluster(nodes=["n1", "n2"], definitions=PATIENT + LEDGER)
+    cluster.start()
+    await cluster.ready()
+    await cluster.stop("n2")
+    shutil.copytree(cluster.data_path("n2"), cluster.folder / "copy")
+    cluster.start("n2")
+    await cluster.ready()
+    leader = await cluster.leader()
+    await cluster.caught_up(int(leader["commit_index"]))
+
+    # The same node once more, on another machine as it were: other addresses, a copy of the directory.
+    other = make_cluster(nodes=["n2"])
+    text = (cluster.folder / "n2.toml").read_text()
+    for mine, theirs in ((cluster.peers["n2"], other.peers["n2"]), (cluster.endpoints["n2"], other.endpoints["n2"])):
+        text = text.replace(mine, theirs)
+    (other.folder / "n2.toml").write_text(text.replace('data_dir = "n2"', f'data_dir = "{cluster.folder / "copy"}"'))
+    other.start("n2")
+
+    async def refused() -> bool:
+        told = [str(line.get("reason")) for line in other.log_lines("n2")]
+        alarms = cluster.log_lines("n1")
+        return any("copies of one data directory" in reason for reason in told) and any(
+            line["event"] == "directory_copied" and line["level"] == "error" for line in alarms
+        )
+
+    await until(refused, within_s=20, what="an alarm about the copy")
+    async with cluster.client() as client:
+        assert (await client.submit(credit("on"))).state == "succeeded"
+    after = await cluster.leader()
+    assert (after["node_id"], after["term"]) == (leader["node_id"], leader["term"])
+    await asyncio.gather(other.stop(), cluster.stop())
