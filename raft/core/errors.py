@@ -1,14 +1,14 @@
-"""The error tree. An error is a value: the same object is raised, printed and sent.
+"""The error hierarchy. The same object is raised, printed and sent to clients.
 
     FencepostError
-      ConfigurationError     the operator's file or flags              refused
+      ConfigurationError     configuration file or flags               refused
       StorageError           the data directory or the disk            unknown once running, else refused
       TransportError         frames, handshakes, connections           retry
-      ClientError            what a submitter hears                    refused, retry or unknown
-      FenceError             a protected resource said no              refused
+      ClientError            returned to clients                       refused, retry or unknown
+      FenceError             a resource refused the token              refused
 
-Every error says whether the thing may have happened (docs/lifecycle.md), what was tried, and what
-to do next. Codes are stable; ``fencepost explain CODE`` tells more about each.
+Every error says whether the operation may have happened (docs/lifecycle.md), what was tried, and what to do next. Codes
+are stable; ``fencepost explain CODE`` describes each.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Outcome(StrEnum):
     """Whether the operation happened. When in doubt: unknown."""
 
     REFUSED = "refused"
-    """Certainly not executed, and asking again will not help as it stands."""
+    """Not executed, and retrying the same request will not help."""
     RETRY = "retry"
     """Certainly not executed now; the same operation id may be tried again."""
     UNKNOWN = "unknown"
@@ -30,10 +30,9 @@ class Outcome(StrEnum):
 
 
 class FencepostError(Exception):
-    """Base of all errors that fencepost raises on purpose.
+    """Base class of fencepost's errors.
 
-    ``code`` is stable. ``tried`` are lines that say what was tried and what each place answered.
-    ``next_step`` is the command to type or the thing to change.
+    ``code`` is stable. ``tried`` lists each attempt and its result. ``next_step`` suggests a command or a fix.
     """
 
     code: ClassVar[str] = "INTERNAL"
@@ -67,7 +66,7 @@ class FencepostError(Exception):
 
 
 class ConfigurationError(FencepostError):
-    """Something in a file or a flag is wrong. Nothing was started."""
+    """A configuration file or flag is invalid. Nothing was started."""
 
     code = "CONFIG_INVALID"
     outcome = Outcome.REFUSED
@@ -83,7 +82,7 @@ class StorageError(FencepostError):
 
 
 class StorageCorrupt(StorageError):
-    """Damage that is not a torn tail: named by file, offset and index, and never repaired."""
+    """Corruption other than a torn tail. Reported with file, offset and index, and never repaired."""
 
     code = "STORAGE_CORRUPT"
     outcome = Outcome.REFUSED
@@ -131,7 +130,7 @@ class StateDiverged(FencepostError):
 
 
 class StorageFull(StorageError):
-    """No space was left. Nothing half-written stays; the node starts again once there is space."""
+    """The disk is full. No partial write remains, and the node can restart once there is space."""
 
     code = "STORAGE_FULL"
 
@@ -179,7 +178,7 @@ class DirectoryOccupied(DirectoryMismatch):
 
 
 class DirectoryUnfinished(StorageError):
-    """A restore or a forced recovery of the directory was cut short, and has to be run again."""
+    """A restore or a forced recovery of the directory was interrupted, and has to be run again."""
 
     code = "DIRECTORY_UNFINISHED"
     outcome = Outcome.REFUSED
@@ -187,7 +186,7 @@ class DirectoryUnfinished(StorageError):
 
 
 class TransportError(FencepostError):
-    """Something went wrong between two processes. Nothing is known beyond that."""
+    """Communication between two processes failed."""
 
     code = "TRANSPORT_FAILED"
     outcome = Outcome.RETRY
@@ -201,7 +200,7 @@ class FrameInvalid(TransportError):
 
 
 class HandshakeRefused(TransportError):
-    """The two ends do not belong together. ``code`` in the text says why."""
+    """The peer refused the handshake. ``code`` says why."""
 
     code = "HANDSHAKE_REFUSED"
     outcome = Outcome.REFUSED
@@ -238,7 +237,7 @@ class DirectoryCopied(HandshakeRefused):
 
 
 class AcknowledgedLost(HandshakeRefused):
-    """A node's log ends before what it had acknowledged: an older copy of its directory, or a disk that lied."""
+    """A node's log ends before what it had acknowledged: an older copy of its directory, or lost synced writes."""
 
     code = "ACKNOWLEDGED_LOST"
     exit_code = 8
@@ -265,7 +264,7 @@ class NoLeader(ClientError):
 
 
 class NotLeader(ClientError):
-    """This node does not lead; the leader, where known, is named. Certainly not committed."""
+    """This node is not the leader. The message names the leader, if known. Certainly not committed."""
 
     code = "NOT_LEADER"
     outcome = Outcome.RETRY
@@ -297,7 +296,7 @@ class ChangeRefused(ClientError):
 
 
 class ModeRefused(ClientError):
-    """A fence mode was not changed: there is no way back, or it is too early."""
+    """A fence mode was not changed: the change is a downgrade, or is too early."""
 
     code = "MODE_REFUSED"
     outcome = Outcome.REFUSED
@@ -337,7 +336,7 @@ class LeadershipLost(ClientError):
 
 
 class OutcomeUnknown(ClientError):
-    """It may have been committed. Ask again under the same operation id and no other."""
+    """It may have been committed. Retry only with the same operation id."""
 
     code = "OUTCOME_UNKNOWN"
     outcome = Outcome.UNKNOWN
@@ -353,7 +352,7 @@ class OperationIdReused(ClientError):
 
 
 class WrongState(ClientError):
-    """The command is not in a state in which that can be done. Nothing was changed."""
+    """The command's state does not allow this request. Nothing was changed."""
 
     code = "WRONG_STATE"
     outcome = Outcome.REFUSED
@@ -377,7 +376,7 @@ class ResultLost(ClientError):
 
 
 class NotFound(ClientError):
-    """There is no such thing on the node that was asked."""
+    """The requested item does not exist on this node."""
 
     code = "NOT_FOUND"
     outcome = Outcome.REFUSED
@@ -401,7 +400,7 @@ class CommandFailed(ClientError):
 
 
 class CheckFailed(FencepostError):
-    """A verification found that something promised does not hold."""
+    """A check found a violated guarantee."""
 
     code = "CHECK_FAILED"
     outcome = Outcome.REFUSED
@@ -417,14 +416,14 @@ class HistoryInvalid(FencepostError):
 
 
 class FenceError(FencepostError):
-    """Base of what a protected resource answers when it refuses a token. Nothing was applied."""
+    """A protected resource refused a token. Nothing was applied."""
 
     outcome = Outcome.REFUSED
     exit_code = 8
 
 
 class StaleLeader(FenceError):
-    """The resource has seen a higher token. A fact about the caller, never about the operation."""
+    """The resource has seen a higher token. The caller is deposed; the operation has not failed."""
 
     code = "STALE_LEADER"
 
@@ -442,13 +441,13 @@ class WrongCluster(FenceError):
 
 
 class TokenMissing(FenceError):
-    """A write showed no token, where the fence is enforced. Nothing was done."""
+    """A write had no token, and the fence is enforced. Nothing was done."""
 
     code = "TOKEN_MISSING"
 
 
 class ResourceUnavailable(FencepostError):
-    """The resource could not be reached; nothing is known about an effect under way there."""
+    """The resource is unreachable. The outcome of any running effect is unknown."""
 
     code = "RESOURCE_UNAVAILABLE"
     outcome = Outcome.UNKNOWN
@@ -464,7 +463,7 @@ class UnknownEntry(FencepostError):
 
 
 class CommittedConflict(FencepostError):
-    """A leader has another entry where this node knows one to be committed. The node stops."""
+    """A leader's entry conflicts with one that this node has committed. The node stops."""
 
     code = "COMMITTED_CONFLICT"
     outcome = Outcome.UNKNOWN

@@ -1,6 +1,6 @@
-"""From winning an election to acting, at one resource (docs/lifecycle.md).
+"""The states of a resource between an election and its first effect (docs/lifecycle.md).
 
-FOLLOWER -> ELECTED -> RECOVERING -> FENCING -> ACTIVE -> DRAINING -> REVOKED
+FOLLOWER -> ELECTED -> RECOVERING -> FENCING -> RECONCILING -> ACTIVE -> DRAINING -> REVOKED
 """
 
 from __future__ import annotations
@@ -12,27 +12,26 @@ from ..outbox.codec import StageSeconds
 
 class ActivationState(StrEnum):
     FOLLOWER = "follower"
-    """This node does not lead; it touches nothing."""
     ELECTED = "elected"
-    """Leader, and its no-op is not yet committed."""
+    """The leader's no-op is not committed yet."""
     RECOVERING = "recovering"
-    """The no-op is being applied: only then is everything known that predecessors finished."""
+    """Applying the log up to the no-op, to learn what earlier leaders finished."""
     FENCING = "fencing"
     """Claiming the token at the resource."""
     RECONCILING = "reconciling"
-    """The claim stands; taking over what the predecessor left is being committed."""
+    """The fence is claimed, and the activation entry is being committed."""
     ACTIVE = "active"
     DRAINING = "draining"
-    """Starting nothing new, finishing what is under way."""
+    """Running effects finish, and no new ones start."""
     REVOKED = "revoked"
 
 
 STAGES = ("detect", "elect", "catch-up", "fence", "reconcile", "first-effect")
-"""What a change of leader costs, in order. Seconds of each are recorded."""
+"""The timed stages of a failover, in order."""
 
 
 class StageClock:
-    """Seconds spent in each stage of one change of leader. Times are monotonic nanoseconds."""
+    """Times the stages of one failover. Arguments are monotonic nanoseconds."""
 
     def __init__(self) -> None:
         self._marks: dict[str, int] = {}
@@ -40,7 +39,7 @@ class StageClock:
         self._started_at = 0
 
     def start(self, at: int) -> None:
-        """The last moment at which the previous leader was heard, or of the node's start."""
+        """``at`` is the last contact with the previous leader, or the node's start."""
         self._started_at = at
         self._marks.clear()
         self._begun.clear()
@@ -50,7 +49,7 @@ class StageClock:
         self._marks.setdefault(stage, at)
 
     def begun(self, stage: str, at: int) -> None:
-        """``stage`` began only now, and not when the one before it ended: there was nothing to do."""
+        """Exclude the idle time between the previous stage and ``at`` from ``stage``."""
         self._begun.setdefault(stage, at)
 
     def has(self, stage: str) -> bool:

@@ -8,16 +8,15 @@ from ..core.token import FencingToken
 
 
 class Authority:
-    """The right of one leader, in one term, to touch resources.
+    """A leader's permission to use resources in one term. Checked before each send; revocation is permanent.
 
-    Checked at call time, before each send. Once revoked it is never valid again; a new term makes
-    a new object. It makes refusals rare. What makes them *happen* is the fence at the resource.
+    It only makes stale writes rare. Safety comes from the fence at the resource.
     """
 
     __slots__ = ("_holds_lease", "_revoked", "holder", "token")
 
     def __init__(self, token: FencingToken, holder: str, holds_lease: Callable[[], bool]) -> None:
-        """``holds_lease()`` says whether this node still leads ``token.term`` and has heard a quorum."""
+        """``holds_lease()``: whether this node still leads and has recent contact with a quorum."""
         self.token = token
         self.holder = holder
         self._holds_lease = holds_lease

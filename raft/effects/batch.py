@@ -1,4 +1,4 @@
-"""Attempts under way together, and the validation of what resources return."""
+"""A batch of attempts, and validation of what resources return."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OUTCOME_BYTES_MAX = 1 << 20
 
 
 RESULT_BYTES_MAX = 1 << 20
-"""One result. Larger than any of our own resources gives, and far smaller than an entry may be."""
+"""Per result. Well below the size limit of an entry."""
 
 ERROR_CHARACTERS_MAX = 1000
 
@@ -81,11 +81,11 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
     Raises :class:`TypeError`. An oversized result is dropped, but the effect still counts as done.
     """
     if not isinstance(outcomes, list | tuple) or len(outcomes) != count:
-        raise TypeError(f"resource {resource!r} gave {outcomes!r:.200} for {count} attempts")
+        raise TypeError(f"resource {resource!r} returned {outcomes!r:.200} for {count} attempts")
     fitting: list[AttemptOutcome] = []
     for outcome in outcomes:
         if not _fits(outcome):
-            raise TypeError(f"resource {resource!r} gave {outcome!r:.200} for an attempt")
+            raise TypeError(f"resource {resource!r} returned {outcome!r:.200} for an attempt")
         if len(outcome.result) > RESULT_BYTES_MAX:
             _LOG.warning("result too large, not kept", resource=resource, bytes=len(outcome.result))
             outcome = outcome._replace(result=b"null")
@@ -119,7 +119,7 @@ def checked_fence(resource: str, fence: Any) -> Fence | None:
     try:
         return Fence(FencingToken(*map(int, fence.token)), storable(str(fence.holder)))
     except (AttributeError, TypeError, ValueError) as error:
-        raise TypeError(f"resource {resource!r} gave {fence!r:.200} for its fence") from error
+        raise TypeError(f"resource {resource!r} returned {fence!r:.200} for its fence") from error
 
 
 def is_definite(error: BaseException) -> bool:

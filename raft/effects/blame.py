@@ -47,7 +47,7 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
 @dataclass(slots=True)
 class _Suspect:
     successes: int
-    """Of its effect, when it last raised."""
+    """Its effect's success count when it last raised."""
     strikes: int = 0
 
 

@@ -34,7 +34,7 @@ class NodeLoop(Proposer, Protocol):
         """When another leader was last heard, monotonic nanoseconds; 0 if never."""
 
     def cluster_time_ns(self) -> int:
-        """Cluster time as this leader stamps it now: what every deadline in the log is measured by."""
+        """The current cluster time. Every deadline in the log refers to it."""
 
     def knows_time(self) -> bool:
         """Whether this leader has read a majority of the clocks. Until then its proposals wait."""

@@ -162,10 +162,7 @@ class EffectsCoordinator:
     # -- drain ------------------------------------------------------------------------------------
 
     async def drain(self, timeout_s: float) -> bool:
-        """Start nothing new and wait until what is under way has its outcome committed.
-
-        Returns whether that happened within ``timeout_s``. The first step of a planned stop.
-        """
+        """Stop dispatching and wait for running effects to commit their outcomes. Returns False on timeout."""
         idle: asyncio.Future[None] = self._loop.create_future()
         self.begin_drain(lambda: None if idle.done() else idle.set_result(None))
         try:
@@ -176,8 +173,7 @@ class EffectsCoordinator:
         return True
 
     def begin_drain(self, when_idle: Callable[[], None]) -> None:
-        """Start nothing new until :meth:`end_drain`. ``when_idle`` is called on the node's loop once nothing
-        is under way and every outcome is committed, or this node does not lead any more."""
+        """Stop dispatching until :meth:`end_drain`. Calls ``when_idle`` once idle or no longer the leader."""
         self._drains += 1
         self._when_idle.append(when_idle)
         if self._tenure is None:
@@ -281,13 +277,13 @@ class EffectsCoordinator:
 
     @property
     def acting(self) -> Tenure | None:
-        """The tenure of this node, once everything that predecessors committed is applied here."""
+        """The current tenure, once it has applied everything that earlier leaders committed."""
         return self._tenure if self._tenure is not None and self._tenure.recovered else None
 
     def resource(self, name: str) -> Resource | None:
         return self._resources.get(name)
 
-    # -- inside -----------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _authority(self) -> Authority | None:
         return None if self._tenure is None else self._tenure.authority
@@ -300,7 +296,7 @@ class EffectsCoordinator:
     def _revoke(self) -> None:
         tenure, self._tenure = self._tenure, None
         if self._wake_timer is not None:
-            self._wake_timer.cancel()  # The next leadership's cluster time may stand elsewhere.
+            self._wake_timer.cancel()  # Cluster time may differ in the next tenure.
             self._wake_timer = None
         if tenure is not None:
             tenure.revoke()
@@ -311,7 +307,7 @@ class EffectsCoordinator:
         self._notify_idle()
 
     def _arm_wake(self, at_cluster_ns: int, now_cluster_ns: int) -> None:
-        """A turn at the time of the next retry."""
+        """Schedule a turn for the next retry or deadline."""
         if self._wake_timer is not None and now_cluster_ns < self._wake_at_ns <= at_cluster_ns:
             return
         if self._wake_timer is not None:

@@ -95,7 +95,7 @@ class Deadlines:
     def _expire(self) -> None:
         by_resource: dict[str, list[int]] = {}
         for index, operation in list(self._overdue.items()):
-            # A redriven one has no deadline any more.
+            # A redrive clears the deadline.
             if operation.state in AT_REST or not operation.deadline_ns:
                 del self._overdue[index]
             elif operation.state in _FREE:

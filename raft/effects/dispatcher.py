@@ -49,8 +49,7 @@ class Dispatcher:
         self._on_success = on_success
         self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
         self._held: set[int] = set()
-        """Indexes of commands being cancelled. Their effects wait for their dispatch, so as not to outrun the cancel.
-        """
+        """Indexes of commands being cancelled. Their effects wait for their dispatch, so the cancel comes first."""
         self._refused: set[int] = set()
         """Indexes of inherited commands that the resource has definitely refused since this leader's claim."""
         self._executing = 0
@@ -94,10 +93,7 @@ class Dispatcher:
     # -- dispatching ------------------------------------------------------------------------------
 
     def pump(self) -> int:
-        """Start as much as the resource's concurrency allows, if this node may act.
-
-        Cluster time at which a retry becomes due; 0 if none waits.
-        """
+        """Start as many batches as the concurrency allows. Returns the cluster time of the next retry, or 0."""
         if self._suspended:
             return 0
         queue = self.queue
@@ -200,7 +196,7 @@ class Dispatcher:
         self._executed(batch, outcomes, None)
 
     def _executed(self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
-        """On the node's loop: the resource has answered, or has not."""
+        """Handle the result of ``execute``, on the node's loop."""
         if isinstance(error, StaleLeader | DuplicateGeneration):
             # This leader is deposed. The commands have not failed: its successor has them.
             self._end(batch)
@@ -270,8 +266,8 @@ class Dispatcher:
         propose(self._proposer, *entries, applied=partial(self.finished, batch), failed=partial(self.late, batch))
         self._running -= 1
         if succeeded == len(batch.outcomes):
-            # The effects are done and durable at the resource: lane-mates may follow at once,
-            # before the outcomes are committed. After a crash the resource recognises them.
+            # The effects are durable, and the resource deduplicates them after a crash. So their lanes need not wait
+            # for the outcomes to commit.
             self._release_lanes(batch)
 
     def _may_be_missing(self, operation: Operation, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
@@ -288,7 +284,7 @@ class Dispatcher:
         return not on_record and operation.index not in self._refused
 
     def late(self, batch: Batch) -> None:
-        """Keep the successes of a batch whose outcomes could not be put on record."""
+        """Keep the successes of a batch whose outcomes could not be committed."""
         self._batches.discard(batch)
         rows = [
             OutcomeRow(operation.index, attempt.number, Verdict.SUCCEEDED, outcome.result, "", 0)
@@ -335,7 +331,7 @@ class Dispatcher:
             self.queue.release_lane(lane, [])
         batch.released = True
 
-    # -- what the log says ------------------------------------------------------------------------
+    # -- applied entries ---------------------------------------------------------------------------
 
     def dispatched(self, batch: Batch) -> None:
         """The dispatch entry is applied: an effect that had to wait for it may run."""

@@ -45,7 +45,7 @@ class InDoubtResolver:
         return self._resource is not None and not self._authority.revoked and self._is_active()
 
     def consider(self, operations: Iterable[Operation]) -> None:
-        """Ask about those of them that are in doubt."""
+        """Queue a query for each operation that is in doubt."""
         if self._resource is not None:
             doubtful = (each for each in operations if each.state is _IN_DOUBT and each is not self._asked)
             self._to_ask.update((each.index, each) for each in doubtful)

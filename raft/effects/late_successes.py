@@ -16,7 +16,7 @@ from .proposing import Proposer, propose
 _LOG = get_logger("fencepost.effects")
 
 LATE_ROWS_MAX = 10_000
-"""Kept by one process; more than this many effects are hardly ever under way at once."""
+"""Per process. More effects than this rarely run at once."""
 
 
 class LateSuccesses:

@@ -1,4 +1,4 @@
-"""What a node counts of its effects, resource by resource, since it was started."""
+"""Per-resource effect counters since the node started."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .activation import ActivationState
 
 
 class ResourceMeasures:
-    """Belongs to the node's loop. ``monotonic_ns`` is the node's clock."""
+    """Used on the node's loop only."""
 
     def __init__(self, monotonic_ns: Callable[[], int]) -> None:
         self._monotonic_ns = monotonic_ns
@@ -19,18 +19,18 @@ class ResourceMeasures:
         """Attempts that were not their command's first."""
         self.outcomes = dict.fromkeys(AttemptStatus, 0)
         self.replayed = 0
-        """Attempts that the resource had applied already: duplicates that it kept from taking effect twice."""
+        """Duplicate attempts that the resource recognised and skipped."""
         self.seconds = Seconds(EFFECT_BOUNDS_S)
-        """One observation for each call of the resource, which may carry many attempts."""
+        """One observation per ``execute`` call."""
         self.stage_seconds: dict[ActivationState, float] = {}
-        """What this node's last activation has spent in each state."""
+        """Time per state in the latest activation."""
         self._state = ActivationState.FOLLOWER
         self._entered_ns = 0
 
     # -- calls ----------------------------------------------------------------------------------------
 
     def begun(self, attempts: Sequence[Attempt]) -> int:
-        """The resource is called. The time to hand to :meth:`ended`."""
+        """Count a call. Returns the start time for :meth:`ended`."""
         self.attempts += len(attempts)
         self.retries += sum(1 for attempt in attempts if attempt.number > 1)
         return self._monotonic_ns()
@@ -47,7 +47,7 @@ class ResourceMeasures:
     # -- activation -----------------------------------------------------------------------------------
 
     def entered(self, state: ActivationState) -> None:
-        """The resource's activation came into ``state``; into ELECTED, a new one begins."""
+        """Record a state change. ELECTED starts a new activation."""
         now = self._monotonic_ns()
         if state is ActivationState.ELECTED:
             self.stage_seconds = {}

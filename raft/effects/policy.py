@@ -18,18 +18,17 @@ _ENDINGS = (Verdict.FAILED, Verdict.DEAD, Verdict.IN_DOUBT)
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """Times are nanoseconds. The pause before attempt n+1 is drawn from zero to
-    ``backoff_ns * 2**(n-1)``, at most ``backoff_max_ns`` (full jitter)."""
+    """Exponential backoff with full jitter: up to ``backoff_ns * 2**(n-1)`` after failure n, capped."""
 
     max_attempts: int | None = None
-    """Failed attempts after which a command is dead; in doubt if the last one had no answer. None:
-    :data:`DEFAULT_ATTEMPTS`, and more for as long as the resource's horizon lasts, if it has one."""
+    """Failures before a command is dead, or in doubt if the last attempt got no answer. None: :data:`DEFAULT_ATTEMPTS`,
+    or until the resource's horizon if that is later."""
     backoff_ns: int = 100_000_000
     backoff_max_ns: int = 30_000_000_000
     lost_max: int = 20
-    """Attempts whose executor went away after which a command is in doubt: it may be what kills them."""
+    """Attempts lost with their leader before a command goes in doubt: it may be crashing the leaders."""
     by_effect: Mapping[str, RetryPolicy] = field(default_factory=dict)
-    """Of the effects that have a policy of their own."""
+    """Overrides by effect name."""
 
     def of(self, effect: str) -> RetryPolicy:
         return self.by_effect.get(effect, self)
@@ -50,12 +49,11 @@ class RetryPolicy:
 
 
 class OnDead(StrEnum):
-    """What a dead letter means for the lane that it was the head of."""
+    """What a dead letter does to its lane."""
 
     CONTINUE = "continue"
-    """What comes after it goes on."""
     BLOCK = "block"
-    """The lane stands until it is redriven or discarded."""
+    """Block the lane until the dead letter is redriven or discarded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,49 +61,46 @@ class DispatchPolicy:
     """How commands are started at one resource."""
 
     concurrency: int = 0
-    """Calls at once, at most; 0 for as many as the resource takes."""
+    """The maximum number of concurrent calls; 0 uses the resource's own limit."""
     slow_start: int = 16
-    """The largest batch after an activation; doubled by every batch that succeeds, up to the resource's
-    limit. A resource that is claimed and yet fails costs few attempts and few rows in the log."""
+    """The first batch size after an activation, doubled on each success. Limits the cost of a failing resource."""
     horizon_ns: int = 0
-    """So long after its first attempt an operation that may have been applied is not repeated any more, because the
-    other side may have forgotten its key: it goes in doubt. Nanoseconds of cluster time; 0 for no end."""
+    """A possibly applied command goes in doubt this long after its first attempt, because the resource may have
+    forgotten its idempotency key. 0: no limit."""
     on_dead: OnDead = OnDead.CONTINUE
 
     def is_past_horizon(self, operation: Operation, cluster_time_ns: int) -> bool:
-        """Whether another attempt could be taken for a new operation."""
+        """Whether the resource could mistake another attempt for a new operation."""
         return self.horizon_ns > 0 and age_ns(operation, cluster_time_ns) > self.horizon_ns
 
 
 @dataclass(frozen=True, slots=True)
 class ActivationPolicy:
-    """What the absence of a resource means for the leader."""
+    """What a leader does when a resource is unreachable."""
 
     required: bool = True
-    """Without it the leader is not ready, and hands leadership on in case another node can reach it."""
+    """Without the resource the leader is not ready, and steps down in case another node can reach it."""
     timeout_ns: int = 30_000_000_000
-    """How long it may stay away before that, nanoseconds."""
+    """How long the leader waits before it steps down."""
 
 
 def began_ns(operation: Operation) -> int:
-    """Cluster time at which the first attempt of ``operation`` began, since it was redriven last, or an earlier one:
-    a dead letter was certainly not applied."""
+    """A lower bound on the time of the first attempt since the last redrive. Earlier attempts were not applied."""
     rows = operation.history
     if operation.place != operation.index:
         rows = [row for row in rows if row.index >= operation.place]
-        # A long history has lost its middle, and with it perhaps the first attempts since.
+        # Trimming a long history may have removed those attempts.
         if not rows or rows[0].index != operation.place:
             return operation.submitted_ns
         begun = (row.time_ns for row in rows if row.state == OperationState.DISPATCHED)
         return min(begun, default=rows[0].time_ns)
-    # The same: the first dispatch is there or is not, and a later one does not stand for it.
+    # The first dispatch may have been trimmed, and a later one would be no lower bound.
     begun = (row.time_ns for row in rows if row.state == OperationState.DISPATCHED and row.attempt == 1)
     return min(begun, default=max(operation.submitted_ns, operation.not_before_ns))
 
 
 def age_ns(operation: Operation, cluster_time_ns: int) -> int:
-    """How long ago the other side may have been given its key for the first time; 0 where every attempt so far was
-    certainly not applied."""
+    """Time since the resource may first have seen the idempotency key; 0 if no attempt can have been applied."""
     if not operation.attempt or not (operation.unsure or operation.lost):
         return 0
     return cluster_time_ns - began_ns(operation)
@@ -131,18 +126,17 @@ def judge(
 ) -> OutcomeRow:
     """The outcome row for one attempt (docs/lifecycle.md).
 
-    ``suspended``: nothing starts there before the resource is claimed anew, so no pause is needed. ``unheard``:
-    what was not attempted, or refused, may have been applied after all; the resource recognises it.
-    ``refusal_tells``: of a fenced resource, whether its refusals say that no earlier attempt was applied.
-    A failure that is ``replayed`` is what the first attempt ended with. ``horizon_ns``: how long failures are retried
-    where the policy sets no limit.
+    ``suspended``: dispatch waits for a new claim, so no backoff is needed.
+    ``unheard``: an attempt may have been applied despite this outcome, and the resource would recognise a repeat.
+    ``refusal_tells``: a fenced resource's refusal proves that no earlier attempt was applied.
+    ``horizon_ns``: how long to retry if the policy sets no limit.
     """
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
         return OutcomeRow(operation.index, attempt, Verdict.SUCCEEDED, result, "", 0)
     error = storable(error)
     verdict = Verdict.RETRY
-    # Where the other side only knows keys, a refusal says nothing about an earlier attempt without an answer.
+    # A keyed resource's refusal says nothing about an earlier unanswered attempt, unless it replays its result.
     tells = replayed or (refusal_tells and guarantee is Guarantee.FENCED)
     doubtful = (operation.unsure or unheard) and not tells
     if status == AttemptStatus.NOT_ATTEMPTED:
@@ -152,7 +146,7 @@ def judge(
     elif status == AttemptStatus.DOUBT:
         verdict = Verdict.IN_DOUBT
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
-        # Neither refused nor recognised by the other side: repeating it may do it twice.
+        # The resource does not deduplicate, so a retry could apply it twice.
         verdict = Verdict.IN_DOUBT
     elif limit := policy.exhausted(operation, cluster_time_ns, horizon_ns):
         # An unanswered attempt may have been applied. Reporting failure would invite a repeat under a new id.
@@ -168,7 +162,7 @@ def judge(
     if verdict is Verdict.RETRY or verdict is Verdict.UNANSWERED:
         next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(operation.failures, randomness))
     elif status == AttemptStatus.NOT_ATTEMPTED and error and not suspended:
-        # The resource was not ready for it: no failure of the command, but no reason to ask again at
-        # once either. Without an error it only stood behind the head of its lane.
+        # The resource was not ready: back off, but count no failure. Without an error, the command was only waiting
+        # behind another in its lane.
         next_try_ns = cluster_time_ns + policy.pause_ns(attempt - 1, randomness)
     return OutcomeRow(operation.index, attempt, verdict, b"", error, next_try_ns)

@@ -1,7 +1,6 @@
-"""Which commands of one resource may start next: log order, lanes, times, retries. Pure bookkeeping.
+"""Decides which commands of a resource may start next. No I/O.
 
-Lives as long as one leader's tenure and is filled from the replicated state, so it holds nothing
-that a failover could lose.
+Each tenure rebuilds the queue from the replicated state, so a failover loses nothing.
 """
 
 from __future__ import annotations
@@ -22,30 +21,27 @@ BLOCKED_LANES_SHOWN = 10
 
 
 class DispatchQueue:
-    """Operations in the order in which they may be dispatched.
+    """Operations in dispatch order.
 
-    An operation without a lane stands alone. A lane is one queue: it is taken into a batch as a
-    run of consecutive operations, and is *busy* from then until :meth:`release_lane`. A lane whose
-    head cannot start here (it is in doubt, its effect is not known to this node, or its deadline has
-    passed and that is not on record yet) stands still: what comes after may not overtake it.
-    So does, where ``dead_blocks``, a lane of which there is a dead letter.
+    A batch takes consecutive operations from a lane, which is then busy until :meth:`release_lane`. A lane is blocked
+    while its head is in doubt, has an unknown effect or is past its deadline, and, with ``dead_blocks``, while it has a
+    dead letter.
     """
 
     def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False) -> None:
         self._known_effects = known_effects
         self._dead_blocks = dead_blocks
         self._now_ns = 0
-        """Cluster time when it was told last."""
+        """The latest cluster time passed to :meth:`wake`."""
         self._ready: deque[Operation | str] = deque()
-        """Operations without a lane, and names of lanes that can go on and are not busy."""
+        """Operations without a lane, and the names of lanes that are ready."""
         self._lanes: dict[str, deque[Operation]] = {}
         self._busy: set[str] = set()
         self._waiting: list[tuple[int, int, int, Operation | str]] = []
-        """Heap of (cluster time from which it may start, place, a number, operation or lane). What has become of an
-        item meanwhile is looked at when its time has come."""
+        """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
         self._waited = 0
         self._standing: set[str] = set()
-        """Lanes whose head cannot start here."""
+        """Blocked lanes."""
         self._retrying: dict[str, Operation] = {}
         """The heads of lanes that wait for a retry, or are in one."""
         self._dead: dict[str, dict[int, Operation]] = {}
@@ -58,7 +54,7 @@ class DispatchQueue:
         return not operation.deadline_ns or operation.deadline_ns > self._now_ns
 
     def offer(self, operation: Operation) -> None:
-        """Add an operation that is not terminal. Of one lane: in the order of places."""
+        """Add an unfinished operation. Those of one lane must arrive in place order."""
         name = operation.lane
         if not name:
             if self.startable(operation):
@@ -80,10 +76,9 @@ class DispatchQueue:
             self._ready.append(item)
 
     def _enter_lane(self, name: str) -> None:
-        """A lane that is not busy: ready, waiting for its head's time, standing, or empty and gone."""
+        """Mark an idle lane as ready, waiting or blocked, or remove it if it is empty."""
         lane = self._lanes[name]
-        # An outcome may arrive by another way than through here: a success that a former leader's
-        # effect had, and that was put on record only now.
+        # The head may have finished elsewhere, for example through a deposed leader's late success.
         while lane and lane[0].state in TERMINAL:
             lane.popleft()
         if self._retrying:
@@ -97,11 +92,10 @@ class DispatchQueue:
         else:
             self._standing.add(name)
 
-    # -- what happens elsewhere -------------------------------------------------------------------
+    # -- external changes --------------------------------------------------------------------------
 
     def changed(self, operation: Operation) -> None:
-        """An operation that was not under way here has ended, or can be started again: its lane may be able to
-        go on, or may have to stand."""
+        """An operation that was not running here finished or became startable: check its lane again."""
         name = operation.lane
         if not name:
             if operation.state is _RETRY_WAIT:
@@ -117,17 +111,17 @@ class DispatchQueue:
             self._enter_lane(name)
 
     def died(self, operation: Operation) -> None:
-        """It is a dead letter, from now on or from before."""
+        """Register a dead letter."""
         if self._dead_blocks and operation.lane:
             self._dead.setdefault(operation.lane, {})[operation.index] = operation
 
     def redriven(self, operation: Operation) -> None:
-        """A dead letter is none any more, and has a new place: behind everything that is here."""
+        """Move a redriven dead letter to the end of its lane."""
         if operation.lane in self._dead:
             self._unblock(operation)
         lane = self._lanes.get(operation.lane)
         if lane is not None and any(each is operation for each in lane):
-            # It has died behind a head that stands, and is still where it was.
+            # It died behind a blocked head, so it is still at its old place.
             self._lanes[operation.lane] = deque(each for each in lane if each is not operation)
         if operation.lane in self._standing:
             self._standing.discard(operation.lane)
@@ -142,7 +136,7 @@ class DispatchQueue:
 
     @property
     def has_standing(self) -> bool:
-        """Whether a lane stands, or will as soon as something comes."""
+        """Whether any lane is blocked, including empty lanes with a dead letter."""
         return bool(self._standing or self._dead)
 
     def blocked_lanes(self) -> dict[str, Any]:
@@ -196,12 +190,12 @@ class DispatchQueue:
                 continue
             lane = self._lanes.get(item)
             if lane is None or item in self._busy or item in self._standing:
-                continue  # Not what it was when it was put here.
+                continue  # The lane has changed since it was queued.
             if not self._may_start(lane[0]) or item in self._dead:
-                self._enter_lane(item)  # Ended by another way since; at the end of the queue, if not empty.
+                self._enter_lane(item)  # Its head has changed since it was queued.
                 continue
             self._busy.add(item)
-            batch.append(lane.popleft())  # If the head has had to wait, its wait is over.
+            batch.append(lane.popleft())
             while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
                 if isolated and lane[0].operation_id in isolated:
                     break
@@ -216,14 +210,13 @@ class DispatchQueue:
         return due_of(operation) <= self._now_ns and self.startable(operation)
 
     def release_lane(self, name: str, returned: list[Operation]) -> None:
-        """What was taken of a lane has ended. ``returned`` are those of it that are not terminal,
-        in log order; they go to the front."""
+        """Release a busy lane. ``returned`` are its unfinished operations, in order, which go back to the front."""
         self._busy.discard(name)
         self._lanes[name].extendleft(reversed(returned))
         self._enter_lane(name)
 
     def wake(self, cluster_time_ns: int) -> None:
-        """Make ready what has waited long enough."""
+        """Move due items to the ready queue."""
         if cluster_time_ns > self._now_ns:
             self._now_ns = cluster_time_ns
         while self._waiting and self._waiting[0][0] <= cluster_time_ns:
@@ -237,7 +230,6 @@ class DispatchQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Nothing is ready, and nothing waits for its time."""
         return not self._ready and not self._waiting
 
     @property
@@ -246,5 +238,5 @@ class DispatchQueue:
 
 
 def due_of(operation: Operation) -> int:
-    """Cluster time from which on it may start; 0 for at once."""
+    """The earliest cluster time at which the operation may start, or 0."""
     return operation.next_try_ns if operation.next_try_ns > operation.not_before_ns else operation.not_before_ns

@@ -132,8 +132,8 @@ class ResourceSession:
             return
         if error is not None:
             if isinstance(error, StaleLeader):
-                # Won an election of this cluster, and the resource knows a later generation: terms
-                # have gone backwards somewhere (a restore without a raised incarnation, a foreign cluster).
+                # An elected leader is behind the resource, so terms went backwards: a restore without a new
+                # incarnation, or another cluster.
                 _LOG.error("generation_regression", **self._log_fields, error=text_of(error))
             self._trouble(error)
             return
@@ -162,7 +162,7 @@ class ResourceSession:
             _LOG.critical("duplicate_generation", **self._log_fields, error=text_of(error))
             self._context.node_loop.step_down(f"resource {self.name} has another holder of this token")
             return
-        # Out of reach, or misconfigured: its own lanes wait in FENCING, the others go on.
+        # Unreachable or misconfigured. Other resources are not affected.
         self.enter(ActivationState.FENCING)
         if self.claiming or self.retry is not None:
             return  # Concurrent batches fail together, and one claim covers them all.

@@ -1,8 +1,4 @@
-"""Where effects run: never on the loop that keeps the node alive, unless an embedder says so.
-
-A handler may block. On a loop of its own it then costs other handlers their time, not the node its
-leadership.
-"""
+"""Where effects run. By default on their own loop, so that a blocking handler cannot cost the node its leadership."""
 
 from __future__ import annotations
 
@@ -23,15 +19,13 @@ class EffectsRuntime(Protocol):
         """Run ``work()`` on the effects loop; call ``done`` on the node's loop when it has ended."""
 
     async def close(self) -> None:
-        """Cancel what still runs, wait for it to end, bounded."""
+        """Cancel running work, and wait a bounded time for it."""
 
 
 class GuardedRuntime:
-    """Another runtime, whose completions cannot fail unseen: they run on the node's loop but in no
-    turn of it, and asyncio would only log what they raise."""
+    """Stops the node if a completion callback raises. asyncio would only log the exception."""
 
     def __init__(self, runtime: EffectsRuntime, guarded: Callable[[Completion], Completion]) -> None:
-        """``guarded(callback)`` is the callback that ends the node if it raises."""
         self._runtime = runtime
         self._guarded = guarded
 
@@ -50,17 +44,16 @@ async def carry(
     error: BaseException | None = None
     try:
         result = await work()
-    except BaseException as raised:  # Cancellation too: whoever waits must hear that it ended.
+    except BaseException as raised:  # Including cancellation: the caller must always get a completion.
         error = raised
-    with suppress(RuntimeError):  # The node's loop has closed; nobody is left to tell.
+    with suppress(RuntimeError):  # The node's loop has closed.
         node_loop.call_soon_threadsafe(done, result, error)
 
 
 class ThreadRuntime:
-    """A thread with an event loop for effects; one hop there and one back for a whole batch.
+    """Runs effects on a dedicated thread and event loop, with one round trip per batch.
 
-    ``last`` is run on that loop when everything else there has ended: a connection can only be closed on the loop
-    that it was made on.
+    ``last`` runs there on close, because a connection must be closed on the loop that opened it.
     """
 
     def __init__(
@@ -83,8 +76,7 @@ class ThreadRuntime:
     def _main(self) -> None:
         asyncio.set_event_loop(self._loop)
         while True:
-            # asyncio lets these two escape from any task, such as one that a handler started. That task has failed
-            # with it; the others go on.
+            # asyncio lets these escape from any task, including a handler's. Only that task has failed.
             with suppress(SystemExit, KeyboardInterrupt):
                 self._loop.run_forever()
                 break
@@ -92,8 +84,8 @@ class ThreadRuntime:
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         if self._closed:
-            # Only a node that is stopping gets here; it must not fail over what it will never do.
-            self._node_loop.call_soon(done, None, ResourceUnavailable("effects have ended on this node"))
+            # The node is stopping, and raising here would turn that into a failure.
+            self._node_loop.call_soon(done, None, ResourceUnavailable("this node has stopped running effects"))
             return
         self._loop.call_soon_threadsafe(self._start, work, done)
 
@@ -107,7 +99,7 @@ class ThreadRuntime:
             for task in self._tasks:
                 task.cancel()
 
-        if not self._closed:  # A flag rather than the thread's life, which may end between two lines.
+        if not self._closed:  # Checking whether the thread is alive would be a race.
             self._closed = True
             self._loop.call_soon_threadsafe(cancel)
             deadline = asyncio.get_running_loop().time() + self._close_timeout_s
@@ -115,7 +107,7 @@ class ThreadRuntime:
                 await asyncio.sleep(0.01)
             if self._last is not None:
                 ending = asyncio.run_coroutine_threadsafe(self._last(), self._loop)
-                with suppress(TimeoutError):  # A handler blocks that loop. It goes with the process.
+                with suppress(TimeoutError):  # A handler is blocking the loop. The thread is a daemon.
                     async with asyncio.timeout(self._close_timeout_s):
                         await asyncio.wrap_future(ending)
             self._loop.call_soon_threadsafe(self._loop.stop)

@@ -49,7 +49,7 @@ class Tenure:
             for name in context.resources
         }
 
-    # -- what the log says ------------------------------------------------------------------------
+    # -- applied entries ---------------------------------------------------------------------------
 
     def entries_applied(self, last_applied: int) -> list[str]:
         """Advance activation. Returns the resources whose queues were just filled, and so include these entries."""
@@ -135,11 +135,11 @@ class Tenure:
         return name in self._sessions and self._sessions[name].resource.dedupes_by_place
 
     def claim_again(self, name: str) -> None:
-        """Claim the fence of a resource anew, as after an outage: it may have been restored."""
+        """Claim a resource's fence again, for example after it was restored from a backup."""
         self._sessions[name].dispatcher.suspend()
         self._sessions[name].claim()
 
-    # -- acting -----------------------------------------------------------------------------------
+    # -- dispatch ----------------------------------------------------------------------------------
 
     def pump(self) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
@@ -179,7 +179,7 @@ class Tenure:
         entry = Election(self._context.node_id, self.authority.token, stages)
         propose(self._context.node_loop, entry)
 
-    # -- the end ----------------------------------------------------------------------------------
+    # -- drain and revocation ----------------------------------------------------------------------
 
     def drain(self) -> None:
         self._draining = True
@@ -189,7 +189,7 @@ class Tenure:
                 session.enter(ActivationState.DRAINING)
 
     def resume(self) -> None:
-        """Go on where :meth:`drain` stopped."""
+        """Undo :meth:`drain`."""
         self._draining = False
         for session in self._sessions.values():
             if session.state is ActivationState.DRAINING:

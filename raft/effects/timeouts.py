@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from ..core.errors import ResourceUnavailable
 
 ANSWER_TIMEOUT_S = 10.0
-"""How long a resource may take to answer a claim, or to say what its fence is."""
+"""The timeout of a claim or a fence lookup."""
 
 ASK_TIMEOUT_S = 3.0
 """The timeout of a query that an operator is waiting for."""

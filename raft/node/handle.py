@@ -1,4 +1,4 @@
-"""What the parts that a node's loop holds may ask of it."""
+"""The loop's interface to its components, which cannot import it without a cycle."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ _LOG = get_logger("fencepost.node")
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
 WRITES_UNDER_WAY_MAX = 2
-"""Proposals wait while this many writes of the leader are under way (group commit)."""
+"""Proposals wait while this many writes are pending (group commit)."""
 
 
 class RaftLoop:
@@ -93,7 +93,7 @@ class RaftLoop:
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
 
-    # -- state ----------- -------------------------------------------------------------------------
+    # -- state -------------------------------------------------------------------------------------
 
     def now(self) -> int:
         return self._clock.monotonic_ns()
@@ -118,12 +118,12 @@ class RaftLoop:
         return max(self.raft.last_leader_contact, 0)
 
     def stale_read_age_ns(self) -> int | None:
-        """How old the state here may be, nanoseconds, as far as this node knows; None if it knows nothing."""
+        """An upper bound on the age of the local state, or None if it is unknown."""
         if self.applier.last_applied < self.raft.apply_reported:
             return None  # Still applying a backlog.
         return self.raft.stale_age(self._clock.monotonic_ns())
 
-    # -- life -------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def observe(self, observer: LoopObserver) -> None:
         self.executor.observers.append(observer)
@@ -146,7 +146,7 @@ class RaftLoop:
         endings += [partial(sink.refused, _STOPPED) for _, sink in self._admin_requests]
         self._admin_requests.clear()
         endings += [partial(sink.refused, keys, "NOT_LEADER", "") for _, _, sink, keys in self._buffer.take()]
-        # Last: they send the answers that the lines above have made.
+        # Observers go last, because they flush the answers queued above.
         endings += [observer.stopped for observer in self.executor.observers]
         for end in endings:
             try:
@@ -157,14 +157,14 @@ class RaftLoop:
                     self.failed.set_result(error)
 
     def fail(self, error: BaseException) -> None:
-        """End the node because of ``error``. The first one counts."""
+        """Stop the node. Only the first error is kept."""
         if not self.failed.done():
             _LOG.error("node failed", error=str(error), code=getattr(error, "code", type(error).__name__))
             self.failed.set_result(error)
         self.stop()
 
     def end_diverged(self, error: StateDiverged) -> None:
-        """This node must not act on its state any more: give up leadership, tell everybody, and end."""
+        """Step down, notify the observers and stop, so that nothing acts on the diverged state."""
         if not self.stopped:
             self.executor.notify(self.raft.step(StepDown(self._clock.monotonic_ns(), "state diverged")))
             self.fail(error)
@@ -191,10 +191,10 @@ class RaftLoop:
 
         return call
 
-    # -- what arrives -----------------------------------------------------------------------------
+    # -- input -------------------------------------------------------------------------------------
 
     def feed(self, event: Event) -> None:
-        """Have the core take ``event`` in the next turn."""
+        """Queue ``event`` for the next turn."""
         if not self.stopped:
             self._inbox.append(event)
             self.wake()
@@ -237,8 +237,7 @@ class RaftLoop:
             self.wake()
 
     def read(self, sink: ReadSink, *, lease: bool = False) -> None:
-        """A linearizable read, on any node (thesis section 6.4). All of one turn are confirmed together.
-        ``lease``: without asking a quorum, where ``Options.lease_reads`` allows that."""
+        """Start a linearizable read (thesis §6.4). ``lease`` skips the quorum if ``Options.lease_reads`` allows."""
         if self.stopped:
             sink.refused("")
         else:
@@ -254,7 +253,7 @@ class RaftLoop:
         transition: Transition = Transition.AUTO,
         unchecked: bool = False,
     ) -> None:
-        """Change the members (thesis chapter 4); no changes ask for a joint configuration to be left."""
+        """Change the membership (thesis chapter 4). An empty list leaves a joint configuration."""
         event = ChangeConfiguration(0, list(changes), transition, unchecked)
         self._request(partial(self._change, event, sink), sink)
 
@@ -293,19 +292,17 @@ class RaftLoop:
         try:
             self.event_loop.call_soon_threadsafe(callback, *arguments)
         except RuntimeError:
-            # The loop has been closed: the process is on its way out and nobody can be told.
             _LOG.debug("completion after the loop has closed")
 
     def _durable(self, sequence: int) -> None:
         if self.stopped:
             return
         self._inbox.append(Durable(self._clock.monotonic_ns(), sequence))
-        # At once rather than by call_soon: the answers that wait for this write are the hot path,
-        # and everything else that has arrived goes along in the same turn.
+        # Not through call_soon: the replies that wait for this write are the hot path.
         self._run()
 
     def storage_failed(self, error: BaseException) -> None:
-        """A write or sync has failed, of the log or of a snapshot: final for the process."""
+        """A write or sync of the log or a snapshot failed. This is fatal."""
         if not self.stopped:
             self.raft.step(StorageFailed(self._clock.monotonic_ns()))
             self.fail(error)
@@ -320,7 +317,7 @@ class RaftLoop:
             self._turn()
         except FencepostError as error:
             self.fail(error)
-        except Exception as error:  # A bug, or a broken invariant: a node that goes on would act on it.
+        except Exception as error:  # A bug or a broken invariant, so continuing is unsafe.
             _LOG.exception("node loop raised")
             self.fail(error)
 
@@ -377,7 +374,7 @@ class RaftLoop:
         return handing_over or not self.cluster_time.known or len(raft.pending_writes) >= WRITES_UNDER_WAY_MAX
 
     def _propose(self) -> None:
-        """Everything proposed in this turn, clients' and the leader's own, in one event: one write."""
+        """Pass all buffered proposals to the core as one event, which becomes one write."""
         internal = bool(self._buffer.internal)
         batches = self._buffer.take()
         proposals = [(kind, item) for kind, data, _, _ in batches for item in data]

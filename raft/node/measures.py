@@ -30,13 +30,13 @@ class NodeMeasures(LoopObserver):
         self.least_lease_left_ns: int | None = None
         """The lowest remaining lease at the end of a turn, in the current or last leadership."""
         self.unapplied_at_election = 0
-        """Entries in the log that this node had not applied yet when it was elected last."""
+        """Entries not yet applied when this node was last elected."""
         self.submitted = 0
-        """Commands applied under an id that was not known: on every node."""
+        """New commands applied, counted on every node."""
         self.ended: dict[str, dict[OperationState, int]] = {}
         """Commands that finished or went in doubt, by resource and state. A redriven command may count twice."""
         self.decisions: dict[tuple[str, str], int] = {}
-        """By resource and what was decided: commands that an entry of :data:`INTERVENTIONS` has changed."""
+        """Commands changed by :data:`INTERVENTIONS`, by resource and intervention."""
         self.transfers_begun = 0
         self._leader = ""
         self._role = Role.FOLLOWER
@@ -44,7 +44,7 @@ class NodeMeasures(LoopObserver):
 
     @property
     def leading_s(self) -> float:
-        """How long this node leads; 0 if it does not."""
+        """The duration of the current leadership, or 0."""
         return (self._loop.now() - self._leads_since) / 1e9 if self._role is Role.LEADER else 0.0
 
     def role_changed(self, change: RoleChange) -> None:

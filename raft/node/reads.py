@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 class Consistency(StrEnum):
     LINEARIZABLE = "linearizable"
-    """Confirmed by a quorum that was asked after the read came."""
+    """Confirmed by a quorum after the read arrived."""
     LEASE = "lease"
     """From the leader's lease where the node's options allow it, else as LINEARIZABLE."""
     STALE = "stale"

@@ -50,7 +50,7 @@ class ThreadRunner:
             result = work()
         except BaseException as raised:  # The caller must always get a completion.
             error = raised
-        with suppress(RuntimeError):  # The node's loop has closed; nobody is left to tell.
+        with suppress(RuntimeError):  # The node's loop has closed.
             self._node_loop.call_soon_threadsafe(done, result, error)
 
     async def close(self) -> None:

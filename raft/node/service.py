@@ -53,7 +53,7 @@ class ClientService(LoopObserver):
         queries: Mapping[str, Query],
         slow_queries: Mapping[str, AdminCall] | None = None,
     ) -> None:
-        """``leader_address(node_id)`` is where clients reach a node, as far as known, else ""."""
+        """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
         self._loop = loop
         self._machine = machine
         self._leader_address = leader_address
@@ -68,7 +68,7 @@ class ClientService(LoopObserver):
         self.replayed = 0
         """Repeated submissions of a known command."""
         self.reused = 0
-        """Submissions refused because their id stands for another command."""
+        """Submissions refused because their id belongs to another command."""
         self._closed: set[Connection] = set()
         """Connections closed in this turn, whose waiters are still to be removed."""
 
@@ -183,7 +183,7 @@ class ClientService(LoopObserver):
             self._loop.wake()
 
     def _forget_closed(self) -> None:
-        """One pass for all connections that went away: a command may stay open long after its submitters."""
+        """Drop the waiters of closed connections, since a command may outlive its clients by far."""
         closed, self._closed = self._closed, set()
         for index, waiters in list(self._done_waiters.items()):
             if any(waiter.connection in closed for waiter in waiters):
@@ -244,7 +244,7 @@ class ClientService(LoopObserver):
             self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
         elif wait == Wait.DONE and operation.state not in TERMINAL and self._loop.raft.role is not Role.LEADER:
             # A follower may be partitioned and never learn the outcome.
-            self.queue(connection, _unknown_answer(request_id, operation, replayed, "and this node does not lead"))
+            self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
         elif wait == Wait.DONE and operation.state not in TERMINAL:
             waiters = self._done_waiters.setdefault(operation.index, [])
             waiters.append(_DoneWaiter(connection, request_id, replayed))
@@ -276,7 +276,7 @@ class ClientService(LoopObserver):
 def _expired(operation_id: str) -> OperationIdExpired:
     return OperationIdExpired(
         f"operation id {operation_id!r} is older than the retention; it may already have been executed",
-        next_step="look at the resource; if it was not executed, submit it under a new id",
+        next_step="check the resource; if it was not executed, submit it under a new id",
     )
 
 

@@ -1,13 +1,12 @@
-"""The contents of a node's snapshot: the chunks of every state machine, one machine after another.
+"""The format of a node's snapshot: the chunks of each state machine in turn.
 
 ::
 
-    head     magic, version, how many machines, their entry kinds
-    chunk    "M", entry kind, length, bytes of that machine        any number, in the head's order
-    tail     "T", how many chunks, digest of everything before it
+    head     magic, version, machine count, their entry kinds
+    chunk    "M", entry kind, length, data        repeated, in the head's order
+    tail     "T", chunk count, digest of everything before it
 
-What is inside a chunk is its machine's own business, with a version of its own. A reader gets the bytes
-cut at any place: they have been on a disk and on the wire in between.
+Each machine versions its own chunks. Readers accept the bytes split at any boundary.
 """
 
 from __future__ import annotations
@@ -25,19 +24,16 @@ FORMAT_VERSION = 1
 
 _MAGIC = b"fencepsn"
 _HEAD = struct.Struct(">8sHH")
-"""Magic, version, how many machines."""
 _KIND = struct.Struct(">I")
 _CHUNK = struct.Struct(">cII")
-"""Type, entry kind, length."""
 _TAIL = struct.Struct(">cQ16s")
-"""Type, how many chunks, digest."""
 _CHUNK_TYPE = b"M"
 _TAIL_TYPE = b"T"
 _DIGEST_BYTES = 16
 
 
 def encode_snapshot(machines: Sequence[tuple[int, Iterable[bytes]]]) -> Iterator[bytes]:
-    """The contents, from what the machine of each entry kind gave. Draws nothing before it is drawn itself."""
+    """Lazily encode the chunks of each (entry kind, chunks) pair."""
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
     head = _HEAD.pack(_MAGIC, FORMAT_VERSION, len(machines)) + b"".join(_KIND.pack(kind) for kind, _ in machines)
     hasher.update(head)
@@ -53,10 +49,9 @@ def encode_snapshot(machines: Sequence[tuple[int, Iterable[bytes]]]) -> Iterator
 
 
 def decode_snapshot(contents: Iterable[bytes], readers: Mapping[int, Callable[[Iterator[bytes]], T]]) -> dict[int, T]:
-    """What each reader made of its machine's chunks, by entry kind. Verified as a whole when it returns.
+    """Decode and verify a snapshot. Returns each reader's result by entry kind.
 
-    Raises :class:`StorageCorrupt`, or :class:`StorageFormatUnknown` for a newer version and for machines
-    that are not those of ``readers``; and what a reader raises.
+    Raises :class:`StorageCorrupt`, or :class:`StorageFormatUnknown` for a newer version or different machines.
     """
     source = _Source(contents)
     kinds = _read_head(source)
@@ -93,7 +88,7 @@ def _read_head(source: _Source) -> list[int]:
 
 
 class _Chunks:
-    """The chunks in order, with the next one looked at before it is given out."""
+    """Iterates over chunks with one chunk of lookahead."""
 
     def __init__(self, source: _Source) -> None:
         self._source = source
@@ -107,7 +102,7 @@ class _Chunks:
             yield chunk
 
     def _read(self) -> tuple[int, bytes] | None:
-        """The next chunk; None at the tail, whose type has not been taken then."""
+        """The next chunk, or None at the tail, which is left unread."""
         if self._source.peek() == _TAIL_TYPE:
             return None
         kind_of_piece, kind, length = _CHUNK.unpack(self._source.take(_CHUNK.size))
@@ -139,7 +134,7 @@ class _Source:
         self._hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
 
     def _fill(self, length: int) -> bool:
-        """Whether so many bytes are there to be taken."""
+        """Buffer ``length`` bytes. Returns False if the input ends first."""
         while len(self._buffer) - self._at < length:
             piece = next(self._pieces, None)
             if piece is None:
@@ -162,7 +157,7 @@ class _Source:
         return taken
 
     def digest(self) -> bytes:
-        """Of everything taken so far."""
+        """The digest of all bytes taken so far."""
         return self._hasher.digest()
 
 

@@ -38,7 +38,7 @@ _Part = tuple[str, Snapshot, int, int]
 
 
 class _Abandoned(Exception):
-    """The node is closing; a snapshot that is being written is not finished."""
+    """Aborts snapshot work when the node closes."""
 
 
 class SnapshotKeeper:
@@ -80,7 +80,7 @@ class SnapshotKeeper:
     def _write(self, label: Snapshot, contents: Iterable[bytes]) -> Snapshot | None:
         newest = self._store.newest()
         if newest is not None and newest.last_index >= label.last_index:
-            return None  # One that was received meanwhile holds more.
+            return None  # A newer snapshot was received meanwhile.
         return self._store.write(label, self._until_closing(contents))
 
     def _until_closing(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -119,13 +119,13 @@ class SnapshotKeeper:
             self._failed(error)
         elif not data and chunk.length:
             self._loop.feed(ChunkUnavailable(self._loop.now(), chunk.to))
-        elif self._loop.leads_in(chunk.message.term):  # Else it would keep followers from electing another.
+        elif self._loop.leads_in(chunk.message.term):  # A deposed leader's chunks would delay an election.
             self._send(chunk.to, chunk.message._replace(data=data or b""))
 
     # -- receiving --------------------------------------------------------------------------------
 
     def store(self, part: StoreChunk) -> None:
-        """Store a part of a snapshot that another node sends; after the last one, read the state out of it."""
+        """Store a received chunk, and decode the state after the last one."""
         self._run(partial(self._receive, part), partial(self._received, part.snapshot))
 
     def _receive(self, part: StoreChunk) -> int | PreparedState | None:
@@ -168,14 +168,14 @@ class SnapshotKeeper:
         """The core has adopted or ignored a received snapshot: free what is left."""
         prepared = self._prepared.pop(snapshot, None)
         if prepared is not None:
-            # What is left of it is the old state, or the new one that was not wanted.
+            # It holds the old state, or the new one if that was ignored.
             self._run(prepared.discard, self._discarded)
 
     def _discarded(self, result: None, error: BaseException | None) -> None:
         if error is not None:
             self._failed(error)
 
-    # -- both -------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _run(self, work: Callable[[], Any], done: Completion) -> None:
         self._runner.run(work, self._loop.guarded(done))

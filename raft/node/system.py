@@ -1,4 +1,4 @@
-"""The real clock and real chance, for running nodes. Everything else takes them as arguments."""
+"""The system clock and random source. All other code takes them as arguments."""
 
 from __future__ import annotations
 
@@ -9,11 +9,7 @@ _BOOT_TIME = getattr(time, "CLOCK_BOOTTIME", None)
 
 
 class SystemClock:
-    """``ports.Clock`` from the operating system.
-
-    Intervals include the time that the machine was suspended, where the system can tell: a lease
-    must not outlive a closed lid.
-    """
+    """A ``ports.Clock`` that counts suspended time where possible, so that a lease cannot outlive a suspend."""
 
     def monotonic_ns(self) -> int:
         return time.monotonic_ns() if _BOOT_TIME is None else time.clock_gettime_ns(_BOOT_TIME)

@@ -1,4 +1,4 @@
-"""The one timer of a node's loop, which notices when it comes late."""
+"""The timer of a node's loop. It also measures loop lag."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from ..ports import Clock
 
 
 class LoopTimer:
-    """Calls ``due(late)`` at the earliest of the times it was armed for; ``late`` is in nanoseconds.
+    """Calls ``due(late_ns)`` at the earliest armed time.
 
-    A timer must not beat messages that have already arrived: after a stall, or a SIGSTOP, a node would
-    campaign against a leader whose heartbeats wait in its sockets. So a timer that is later than
-    ``patience_ns`` lets the sockets be read once more before it counts.
+    If it fires more than ``patience_ns`` late, it lets the sockets be read first. Otherwise a node that had stalled
+    would campaign against a leader whose heartbeats it has received but not read.
     """
 
     __slots__ = ("_at", "_clock", "_due", "_handle", "_loop", "_patience_ns", "lag", "longest_lag_ns")
@@ -24,7 +23,6 @@ class LoopTimer:
     ) -> None:
         self.longest_lag_ns = 0
         self.lag = Seconds(LAG_BOUNDS_S)
-        """How late it came, each time."""
         self._loop = loop
         self._clock = clock
         self._due = due
@@ -33,8 +31,7 @@ class LoopTimer:
         self._at = 0
 
     def arm(self, at: int) -> None:
-        """Be due at ``at``, monotonic nanoseconds, or earlier: waking for nothing is cheaper than arming anew
-        each turn, so an earlier time is kept."""
+        """Fire by ``at``. An earlier time is kept, since a spurious wake-up is cheaper than rearming every turn."""
         if self._handle is not None:
             if self._at <= at:
                 return

@@ -22,7 +22,7 @@ HISTORY_ROWS_MAX = 128
 """History rows kept per operation: the first and the most recent."""
 
 SWEEP_MIN = 4096
-"""Forgotten operations that may stand in ``in_order`` before it is swept."""
+"""Forgotten operations allowed in ``in_order`` before it is swept."""
 
 FENCED = "fenced"
 """The ``raft.ports.Guarantee`` under which no earlier leader's attempt can arrive after a claim."""

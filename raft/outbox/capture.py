@@ -38,10 +38,10 @@ class Capture:
         kept, known = self.kept, self.by_index.get
         for operation in islice(self.operations, self.count):
             index = operation.index
-            # One that was forgotten before this is not in it; one that is forgotten now has its copy made first.
+            # Skip operations forgotten before the capture. Those forgotten since then are in ``kept``.
             record = record_of(operation) if known(index) is operation else None
             record = kept.pop(index, record)
-            self.drawn = index  # Only now: as long as it might be needed the machine makes a copy.
+            self.drawn = index  # Set last: until then the machine must keep making a copy.
             if record is not None:
                 yield record
 
@@ -53,7 +53,7 @@ class Captures:
 
     def __init__(self) -> None:
         self.active: list[Capture] = []
-        """Looked at before every change, so it is a plain list. Empty most of the time."""
+        """Checked before every change, and usually empty."""
 
     def take(self, in_order: list[Operation], by_index: OperationsByIndex, last_applied: int) -> Capture:
         capture = Capture(in_order, by_index, last_applied)

@@ -1,7 +1,6 @@
-"""Outbox entries as bytes. Each starts with a format version and a type; both are checked.
+"""The encoding of outbox entries. Each starts with a format version and a type.
 
-A submission is encoded once, by the client: these very bytes are what the leader appends, what
-goes over the wire to followers and into the log on disk.
+The client encodes a submission once, and the same bytes are appended, replicated and stored.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ PAYLOAD_BYTES_MAX = 1 << 20
 
 
 class Command(NamedTuple):
-    """What a client submits (docs/guarantees.md). ``lane`` empty: no order promised."""
+    """A command to submit (docs/guarantees.md). Commands with an empty ``lane`` are unordered."""
 
     operation_id: str
     resource: str
@@ -53,11 +52,11 @@ class Command(NamedTuple):
     not_before_ns: int = 0
     """Cluster time, nanoseconds since the Unix epoch, before which no attempt begins; 0 for none."""
     deadline_ns: int = 0
-    """Cluster time from which on no attempt begins any more; 0 for none."""
+    """Cluster time from which no attempt begins; 0 for none."""
 
 
 class DispatchRow(NamedTuple):
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: int  # type: ignore[assignment]  # shadows tuple.index
     attempt: int
 
 
@@ -70,7 +69,7 @@ class Dispatch(NamedTuple):
 
 
 class OutcomeRow(NamedTuple):
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: int  # type: ignore[assignment]  # shadows tuple.index
     attempt: int
     verdict: int
     """A :class:`Verdict`."""
@@ -87,11 +86,10 @@ class Outcome(NamedTuple):
 
 
 class Activation(NamedTuple):
-    """A leader holds the fence of a resource and takes over what its predecessor left there.
+    """A leader has claimed a resource's fence and takes over the commands dispatched under lower tokens.
 
-    Commands DISPATCHED under a lower token become dispatchable again (``fenced``, ``keyed``) or go
-    IN_DOUBT (``naked``), by the guarantee written here: the judgement must not depend on the
-    configuration of the node that applies it.
+    They become dispatchable again (``fenced``, ``keyed``) or go in doubt (``naked``). The guarantee is in the entry so
+    that the result does not depend on the configuration of the node that applies it.
     """
 
     resource: str
@@ -106,7 +104,7 @@ class StageSeconds(NamedTuple):
 
 
 class Election(NamedTuple):
-    """What one change of leader cost, by stage."""
+    """The duration of each stage of a failover."""
 
     node: str
     token: FencingToken
@@ -114,11 +112,7 @@ class Election(NamedTuple):
 
 
 class Cancel(NamedTuple):
-    """Somebody does not want a command to be executed any more.
-
-    ``absent``: the leader of ``token`` has asked the resource, which it holds the fence of, and no attempt of
-    an earlier leader has taken effect there, nor can one any more.
-    """
+    """Cancels a command. ``absent``: a query after the claim showed that no earlier leader's attempt was applied."""
 
     operation_id: str
     token: FencingToken
@@ -127,28 +121,28 @@ class Cancel(NamedTuple):
 
 
 class Redrive(NamedTuple):
-    """A dead letter is to be tried again, under the same id and at a new place in its lane."""
+    """Retries a dead letter under the same id, at the end of its lane."""
 
     operation_id: str
     note: str
 
 
 class Resolve(NamedTuple):
-    """What became of a command in doubt: an operator's word, or the answer of its resource."""
+    """Resolves a command in doubt, by an operator's decision or a query of its resource."""
 
     operation_id: str
     finding: int
     """A :class:`~.transitions.Finding`."""
     attempt: int
-    """The attempt that it is about; 0 for an operator's word, which is about all there were."""
+    """The attempt that was queried; 0 for an operator's decision, which covers all attempts."""
     token: FencingToken | None
-    """Of the leader that has asked the resource; None for an operator's word."""
+    """The token of the leader that queried; None for an operator's decision."""
     result: bytes
     note: str
 
 
 class Discard(NamedTuple):
-    """A dead letter is to be given up for good."""
+    """Marks a dead letter as permanently failed."""
 
     operation_id: str
     note: str
@@ -163,7 +157,7 @@ class Expiry(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """Nothing but its time: something waits for that, and nothing else happens."""
+    """Only advances cluster time."""
 
 
 SUSPENDED = 1 << 63
@@ -172,12 +166,12 @@ Only leaders interpret this. To the state machine, of any version, it is just a 
 
 
 class Retention(NamedTuple):
-    """How long operations that have ended are remembered. Of the cluster, and not of a node."""
+    """How long finished operations are kept. A cluster-wide setting."""
 
     window_ns: int = 0
-    """For so long after their end, by cluster time; 0 for ever."""
+    """The maximum age since finishing, in cluster time; 0 for no limit."""
     ended_max: int = 0
-    """So many of them at the most; 0 for any number."""
+    """The maximum count; 0 for no limit."""
 
     @property
     def age_limit_ns(self) -> int:
@@ -225,7 +219,7 @@ _SUBMIT_DECODER = _DECODERS[_SUBMIT_HEAD]
 
 def encode(entry: OutboxEntry) -> bytes:
     if type(entry) is Command and not entry[5] and not entry[6]:
-        # As the version before wrote it, and reads it.
+        # Omit unset times, so that older versions can read the entry.
         return _SUBMIT_HEAD + _ENCODER.encode(entry[:5])
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
@@ -247,10 +241,7 @@ def decode(data: bytes) -> OutboxEntry:
 
 
 def decode_submission(data: bytes) -> Command:
-    """Decode and check what a client sent, before it may enter the log.
-
-    Raises :class:`CommandInvalid`, which means: certainly not appended.
-    """
+    """Decode and validate a client's submission before it is appended. Raises :class:`CommandInvalid`."""
     if data[:2] != _SUBMIT_HEAD:
         raise CommandInvalid("not a submission of format 1")
     try:
@@ -299,20 +290,19 @@ def check_note(note: str) -> None:
 def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
     if required and not value:
         raise CommandInvalid(f"{what} is empty")
-    # First: what can be printed can be encoded, and a lone surrogate (bytes of a command line that
-    # are no text) can be neither.
+    # This check comes first because it rejects lone surrogates, which encode() below would raise on.
     if not value.isprintable() and UNPRINTABLE.search(value):
         raise CommandInvalid(f"{what} {value[:limit]!r} has characters that cannot be printed")
-    # Most names are short: four bytes a character bound them from above.
+    # A character has at most four bytes, so short names need no encoding.
     if len(value) * 4 > limit and len(value.encode()) > limit:
         raise CommandInvalid(f"{what} of {len(value.encode())} bytes; the limit is {limit} bytes")
 
 
 def digest(command: Command) -> bytes:
-    """16 bytes that stand for what a command is to do: not for its id, nor for when.
+    """A 16-byte digest of a command's resource, effect, lane and payload.
 
-    The lengths of the names stand before them, so that no two different commands give the same input. Times are
-    left out, so that a line of a script with ``--not-before +10m`` in it may be run again: the first one counts.
+    Length prefixes make the input unambiguous. Times are excluded, so that a script with ``--not-before +10m`` can be
+    run again; the first submission's times apply.
     """
     _, resource, effect, lane, payload, _, _ = command
     head = f"{len(resource)}:{len(effect)}:{len(lane)}:{resource}{effect}{lane}"

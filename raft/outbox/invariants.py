@@ -1,7 +1,4 @@
-"""What holds of the outbox at every applied index, and what may change between two of them.
-
-Runs after every apply in tests and simulation, never on the hot path: the cost is the whole state.
-"""
+"""Invariants of the outbox's state and transitions. They scan the whole state: for tests and simulation only."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ from .transitions import ARROWS
 
 
 class OperationView(NamedTuple):
-    """One operation at one applied index: a copy that no longer changes."""
+    """An immutable copy of an operation."""
 
     identity: tuple[str, str, str, str, bytes, bytes, int, int, int]
     history: tuple[HistoryRow, ...]
@@ -43,10 +40,10 @@ class View(NamedTuple):
     tokens: dict[str, FencingToken]
     operations: dict[str, OperationView]
     dispatchable_from_ns: dict[str, int]
-    """By operation id: of those that must not be dispatched before a certain cluster time, that time."""
+    """Not-before times by operation id."""
     retention: Retention
     ended: int
-    """How many have ended for good."""
+    """The number of operations in a final state."""
 
 
 def view(state: OutboxState) -> View:
@@ -72,12 +69,12 @@ def _view(operation: Operation) -> OperationView:
 
 
 def check(state: OutboxState) -> None:
-    """Raise AssertionError, naming every violation, unless all that must hold now holds."""
+    """Raise AssertionError with every violated state invariant."""
     _raise(list(violations(state)))
 
 
 def check_step(before: View, after: View) -> None:
-    """Raise AssertionError unless the step from ``before`` to ``after`` is one that may happen."""
+    """Raise AssertionError if the step from ``before`` to ``after`` is illegal."""
     _raise(list(step_violations(before, after)))
 
 
@@ -86,7 +83,7 @@ def _raise(found: list[str]) -> None:
         raise AssertionError("outbox invariant violated: " + "; ".join(found))
 
 
-# -- what holds now -----------------------------------------------------------------------------------
+# -- state invariants ------------------------------------------------------------------------------
 
 
 def violations(state: OutboxState) -> Iterator[str]:
@@ -97,7 +94,7 @@ def violations(state: OutboxState) -> Iterator[str]:
 
 
 def _index_violations(state: OutboxState) -> Iterator[str]:
-    """The indexes say the same as the operations, which is what a snapshot rebuilds them from."""
+    """The lookup tables must match the operations, from which a restore rebuilds them."""
     in_order = list(state.operations.values())
     if [operation.index for operation in in_order] != sorted({operation.index for operation in in_order}):
         yield "operations are not in log order, or two share an index"
@@ -126,14 +123,14 @@ def _index_violations(state: OutboxState) -> Iterator[str]:
     if sorted(state.ended, key=lambda each: (each.finished_ns, each.index)) != final:
         yield "ended does not agree with operations"
     if any(before.finished_ns > after.finished_ns for before, after in pairwise(state.ended)):
-        yield "ended is not in the order of the ends"
+        yield "ended is not sorted by finish time"
     if {name: each for name, each in state.counts.items() if any(each.values())} != counts:
         yield f"counts are {state.counts}, and counting gives {counts}"
     for operation_id, operation in state.operations.items():
         if operation.operation_id != operation_id:
-            yield f"operation {operation.operation_id!r} stands under {operation_id!r}"
+            yield f"operation {operation.operation_id!r} is stored under {operation_id!r}"
     if state.terms != sum_of(other_terms(state) + sum([operation_terms(operation) for operation in in_order])):
-        yield "the sum of terms is not what adding up gives"
+        yield "the sum of terms differs from the recomputed sum"
 
 
 _T = TypeVar("_T", bound=Sized)
@@ -159,7 +156,7 @@ def _operation_violations(state: OutboxState, operation: Operation) -> Iterator[
             # Activation takes over everything of a lower token, at once (docs/lifecycle.md).
             yield f"dispatched under {operation.token} while {active.token} is active"
     if operation.state is OperationState.CANCELLED and not operation.cancel_ns:
-        yield "cancelled, and nobody has asked for it"
+        yield "cancelled without a request"
     if operation.state is OperationState.DEAD and not operation.error:
         yield "dead without a reason"
     if not operation.index <= operation.place <= state.last_applied:
@@ -187,12 +184,12 @@ def _history_violations(state: OutboxState, operation: Operation) -> Iterator[st
     for number, (row, following) in enumerate(pairwise(history)):
         if following.index < row.index or following.time_ns < row.time_ns:
             yield f"history row {number + 1} lies before the row above it"
-        # Rows after the first are the ones that go when a history grows too long.
+        # Trimming may leave a gap after the first row.
         if number and (row.state, following.state) not in ARROWS:
             yield f"history goes from {row.state} to {following.state}"
 
 
-# -- what may change ----------------------------------------------------------------------------------
+# -- transition invariants -------------------------------------------------------------------------
 
 
 def step_violations(before: View, after: View) -> Iterator[str]:
@@ -221,7 +218,7 @@ def step_violations(before: View, after: View) -> Iterator[str]:
 
 
 def _may_be_forgotten(old: OperationView, before: View, after: View) -> bool:
-    """By the rules in force now, and the time. It may have been one of many even if they are fewer by now."""
+    """Whether the retention allows it. The count limit is checked against the state before the step."""
     window_ns, ended_max = after.retention
     age_ns = after.cluster_time_ns - old.finished_ns
     many = ended_max and before.ended >= ended_max and age_ns >= COUNT_AGE_NS
@@ -256,8 +253,7 @@ def _change_violations(old: OperationView, new: OperationView, index: int) -> It
 
 
 def lane_violations(state: OutboxState) -> Iterator[str]:
-    """Order within lanes, as every honest leader keeps it. Not enforced at apply: which
-    command comes next is the dispatcher's decision, and a success is a fact even out of order."""
+    """Lane order. The dispatcher enforces it; apply does not, since it must record a success even out of order."""
     for pending in state.pending.values():
         heads: dict[str, Operation] = {}
         for operation in pending.values():

@@ -62,18 +62,18 @@ _new_tuple = tuple.__new__  # A named tuple without its Python-level __new__: ha
 
 
 class SubmitResult(NamedTuple):
-    """What became of one submission."""
+    """The result of applying a submission."""
 
     operation: Operation
-    """The operation of that id: the one just made, or the one that was there before."""
+    """The new or existing operation with that id."""
     replayed: bool
-    """The same command had been submitted before: this is its stored answer, or joins it."""
+    """The same command was submitted before."""
     reused: bool
-    """Another command had been submitted under this id: nothing was accepted."""
+    """Refused: the id belongs to a different command."""
 
 
 class Expired(NamedTuple):
-    """A submission under an id that may have been known and was forgotten: nothing was accepted."""
+    """A submission refused because its id may have been used and forgotten."""
 
     operation_id: str
 
@@ -82,8 +82,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
     operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
     known = state.operations.get(operation_id)
     if known is not None:
-        # Decided here and not where it was proposed: two nodes may have taken the same id in
-        # at once, and dedupe must be the same on every replica.
+        # Deduplicate on apply: two leaders may have accepted the same id, and all replicas must agree.
         reused = known.digest != digest(command)
         return SubmitResult(known, not reused, reused)
     if state.forgotten_ids_ns and is_expired(state, operation_id):
@@ -163,7 +162,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
     current = is_current(state, entry, resource, token)
     index, time_ns = entry.index, entry.time_ns
     arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
-    terms = 0  # Of the successes; _fail() adds its own.
+    terms = 0  # Successes only; _fail() adds its own.
     changed = []
     for row in rows:
         operation = pending.get(row[0]) or dead.get(row[0])
@@ -283,6 +282,6 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
 
 def apply_election(state: OutboxState, entry: Entry, election: Election) -> None:
     if state.elections and state.elections[-1].election.token == election.token:
-        # The same change of leader, now with the stages that came after.
+        # The same failover, with more stages.
         state.terms -= record_term(state.elections.pop())
     remember(state, state.elections, ElectionRecord(entry.index, entry.time_ns, election))

@@ -37,17 +37,13 @@ _RULES: dict[type, Callable[[OutboxState, Entry, Any], Any]] = {
 
 
 class OutboxMachine(OutboxState):
-    """The state machine behind entries of kind ``OUTBOX`` (``raft.ports.Machine``).
-
-    Readers may look at every attribute and change none.
-    """
+    """The ``raft.ports.Machine`` for entries of kind ``OUTBOX``. Its attributes are read-only for other code."""
 
     def apply(self, entry: Entry) -> Any:
-        """Apply a committed entry.
+        """Apply a committed entry. Raises :class:`UnknownEntry`, with the state untouched, if it is too new.
 
-        Returns, by what the entry holds: Command: :class:`SubmitResult` or :class:`Expired`. Election, Tick
-        and Retention: None. All others: the operations that they changed. Raises :class:`UnknownEntry`,
-        with the state untouched, for an entry of a later version.
+        Returns :class:`SubmitResult` or :class:`Expired` for a command, None for Election, Tick and Retention, and
+        otherwise the changed operations.
         """
         decoded = codec.decode(entry.data)
         if entry.index <= self.last_applied:
@@ -61,10 +57,9 @@ class OutboxMachine(OutboxState):
         return result
 
     def remembers_from(self) -> int:
-        """The done-watermark: every command below this index has ended for good and is forgotten, on every replica that
-        has applied as much. 0 where the cluster forgets nothing, or has forgotten nothing yet.
+        """The index below which every command is final and forgotten; 0 if none is, or retention is off.
 
-        Dead letters and what has not ended hold it up: they may be attempted again.
+        Dead letters and unfinished commands hold it back, because they may be attempted again.
         """
         if not self.forgotten or not any(self.retention):
             return 0
@@ -88,8 +83,7 @@ class OutboxMachine(OutboxState):
     prepare = staticmethod(load)
 
     def adopt(self, prepared: OutboxState) -> None:
-        """Replace the whole state by what :meth:`prepare` made, and leave the old one in ``prepared``: to free a
-        million operations takes a second, which the caller may spend elsewhere (``OutboxState.discard``)."""
+        """Swap states with ``prepared``. Freeing the old one can take seconds, so the caller does it off the loop."""
         old = {name: self.__dict__[name] for name in vars(prepared)}
         self.__dict__.update(vars(prepared))
         vars(prepared).update(old)

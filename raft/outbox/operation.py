@@ -18,7 +18,7 @@ class OperationState(StrEnum):
     SUCCEEDED = "succeeded"
     FAILED = "failed"
     DEAD = "dead"
-    """Given up, and certainly not applied. A dead letter: kept until it is redriven or discarded."""
+    """A dead letter: abandoned and definitely not applied. Kept until it is redriven or discarded."""
     CANCELLED = "cancelled"
 
 
@@ -28,13 +28,13 @@ AT_REST = TERMINAL | {OperationState.IN_DOUBT}
 """No attempt is scheduled, so waiting clients are answered."""
 
 FINAL = TERMINAL - {OperationState.DEAD}
-"""Ended for good: nothing leads out of these, and they may be forgotten."""
+"""States with no outgoing transition. Only these operations may be forgotten."""
 
 
 class HistoryRow(NamedTuple):
-    """One arrow of an operation's life: the entry that drew it."""
+    """One transition of an operation, and the entry that caused it."""
 
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: int  # type: ignore[assignment]  # shadows tuple.index
     time_ns: int
     state: str
     attempt: int
@@ -61,7 +61,7 @@ class Operation(Struct, array_like=True, eq=False):
     failures: int = 0
     """Attempts that count against the retry limit."""
     lost: int = 0
-    """Attempts whose executor went away before their outcome was known."""
+    """Attempts whose leader was lost before it recorded an outcome."""
     token: FencingToken | None = None
     """The token of the last attempt."""
     result: bytes = b""
@@ -70,10 +70,10 @@ class Operation(Struct, array_like=True, eq=False):
     finished_ns: int = 0
     history: list[HistoryRow] = field(default_factory=list)
     place: int = 0
-    """Where it stands in its lane: its index, or that of the entry that redrove it last."""
+    """The position in its lane: its index, or that of its latest redrive."""
     not_before_ns: int = 0
     deadline_ns: int = 0
     cancel_ns: int = 0
-    """Cluster time at which it was asked to be cancelled, where that could not be done at once; else 0."""
+    """Cluster time of the cancellation request, or 0."""
     unsure: bool = False
-    """An attempt has ended without an answer where no later refusal tells that it was not applied."""
+    """An unanswered attempt may have been applied, and later refusals cannot rule that out."""

@@ -1,16 +1,15 @@
-"""What can be read off an operation id (docs/guarantees.md)."""
+"""Timestamps in operation ids (docs/guarantees.md)."""
 
 from __future__ import annotations
 
 FUTURE_NS_MAX = 300 * 1_000_000_000
-"""How far the time in an id may be ahead of cluster time to be believed. The clock of a client that is further
-ahead must not make the ids of all others look old."""
+"""Timestamps further ahead of cluster time are ignored, so that one fast client clock cannot expire all other ids."""
 
 _HEXADECIMAL = frozenset("0123456789abcdefABCDEF")
 
 
 def time_in_id_ns(operation_id: str) -> int:
-    """When a UUIDv7 was made by the clock of whoever made it, nanoseconds since the Unix epoch; 0 for other ids."""
+    """The timestamp of a UUIDv7, in nanoseconds since the Unix epoch; 0 for other ids."""
     if len(operation_id) != 36 or operation_id[14] != "7" or operation_id[8] != "-" or operation_id[13] != "-":
         return 0
     digits = operation_id[:8] + operation_id[9:13]
@@ -18,6 +17,6 @@ def time_in_id_ns(operation_id: str) -> int:
 
 
 def believed_time_ns(operation_id: str, cluster_time_ns: int) -> int:
-    """The same, but 0 where it is too far ahead of ``cluster_time_ns`` to be believed."""
+    """The id's timestamp, or 0 if it is too far ahead of ``cluster_time_ns``."""
     time_ns = time_in_id_ns(operation_id)
     return time_ns if time_ns <= cluster_time_ns + FUTURE_NS_MAX else 0

@@ -112,7 +112,7 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Op
     if resolve.token is not None and not (
         is_current(state, entry, operation.resource, resolve.token) and resolve.attempt == operation.attempt
     ):
-        return []  # The answer that an earlier leader got, or about an earlier attempt.
+        return []  # A stale answer: from an earlier term, or about an earlier attempt.
     finding = Finding(resolve.finding)
     who = "resolved as" if resolve.token is None else "its resource says"
     word = "done" if finding is Finding.DONE else "failed" if resolve.token is None else "not applied"
@@ -165,5 +165,5 @@ def _was_fenced(state: OutboxState, resource: str) -> bool:
 
 
 def waits_for_its_dispatch(operation: Operation) -> bool:
-    """Whether every attempt of it waits until its dispatch is committed, whatever the guarantee of its resource."""
+    """Whether its attempts wait for their dispatch entry to commit, even at a fenced resource."""
     return operation.deadline_ns > 0 or operation.not_before_ns > 0

@@ -1,9 +1,6 @@
-"""The outbox's whole state as a stream of chunks, and back.
+"""The outbox's snapshot format: a versioned head, chunks of operations, and a tail with a digest.
 
-A head, then operations by the hundred, then a tail with a digest over everything before it. Each
-chunk starts with its kind; the head carries the format version, checked before anything else is
-believed. What can be derived (``by_index``, ``pending``, ``counts``) is not written but rebuilt, so
-that a snapshot cannot contradict itself.
+Derived tables (``by_index``, ``pending``, ``counts``) are rebuilt on load, so a snapshot cannot contradict itself.
 """
 
 from __future__ import annotations
@@ -21,11 +18,10 @@ from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import operation_terms, other_terms, sum_of
 
 FORMAT_VERSION = 3
-"""Version 1 had no sum of terms in its head, and 2 knew neither retention nor what follows the history in a record."""
+"""Version 2 added ``Head.terms``. Version 3 added retention and the operation fields after ``history``."""
 OPERATIONS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
-"""A chunk ends with the operation that makes its payloads and results this long: encoding one holds the
-interpreter, and with it the node's loop."""
+"""The target size of a chunk. Encoding one holds the GIL, which blocks the node's loop."""
 
 _HEAD = b"H"
 _OPERATIONS = b"O"
@@ -41,7 +37,7 @@ class Head(NamedTuple):
     elections: list[ElectionRecord]
     activations: list[ActivationRecord]
     terms: int = -1
-    """The sum that the machine held (``state_digest``); -1 where version 1 did not say it."""
+    """The sum of digest terms (``state_digest``); -1 in version 1."""
     retention: Retention = Retention()
     forgotten: int = 0
     forgotten_ids_ns: int = 0
@@ -87,7 +83,7 @@ class CapturedChunks(Iterator[bytes]):
 
 
 def encode_state(head: Head, records: Iterable[Operation]) -> Iterator[bytes]:
-    """The chunks of a snapshot. Nothing is encoded, or drawn from ``records``, before it is asked for."""
+    """Lazily encode the chunks of a snapshot."""
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
     for chunk in _body(head, records):
         hasher.update(chunk)
@@ -110,10 +106,7 @@ def _body(head: Head, records: Iterable[Operation]) -> Iterator[bytes]:
 
 
 def load(chunks: Iterable[bytes]) -> OutboxState:
-    """The state from a snapshot, added up anew and compared with what the machine held that it was captured of.
-
-    Raises :class:`StorageCorrupt`, :class:`StorageFormatUnknown`.
-    """
+    """Decode a snapshot and verify its digests. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
     state = OutboxState()
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
     stream = iter(chunks)
@@ -167,7 +160,7 @@ def _load_operations(state: OutboxState, chunk: bytes) -> None:
     terms = 0
     for operation in records:
         if not operation.place:
-            operation.place = operation.index  # Of a version that knew no other places.
+            operation.place = operation.index  # Written before version 3.
         terms += operation_terms(operation)
         if operation.operation_id in state.operations or operation.index in state.by_index:
             raise _corrupt(f"operation {operation.operation_id!r} at index {operation.index} appears twice")
@@ -179,7 +172,7 @@ def _load_operations(state: OutboxState, chunk: bytes) -> None:
 
 
 def _arrange(state: OutboxState) -> None:
-    """What is kept in another order than that of the log."""
+    """Sort the tables that are not in log order."""
     for resource, pending in state.pending.items():
         if any(operation.place != index for index, operation in pending.items()):
             in_places = sorted(pending.values(), key=lambda operation: operation.place)
@@ -202,7 +195,7 @@ def _check_tail(state: OutboxState, chunk: bytes, digest: bytes, operations: int
 
 
 def _check_terms(state: OutboxState, head: Head) -> None:
-    """What was captured, written, sent and read is what the machine held, whatever happened on the way."""
+    """An end-to-end check that the loaded state matches the captured one."""
     state.terms = sum_of(state.terms + other_terms(state))
     if head.terms >= 0 and state.terms != head.terms:
         raise StateMiscounted(

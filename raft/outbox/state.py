@@ -1,4 +1,4 @@
-"""What the outbox remembers: the attributes of the machine, without the rules that change them."""
+"""The outbox's replicated state, without the rules that change it."""
 
 from __future__ import annotations
 
@@ -18,43 +18,40 @@ _FREED_AT_ONCE = 4096
 
 
 class ElectionRecord(NamedTuple):
-    index: int  # type: ignore[assignment]  # tuple.index, which nobody misses
+    index: int  # type: ignore[assignment]  # shadows tuple.index
     time_ns: int
     election: Election
 
 
 class ActivationRecord(NamedTuple):
-    index: int  # type: ignore[assignment]  # tuple.index, which nobody misses
+    index: int  # type: ignore[assignment]  # shadows tuple.index
     time_ns: int
     activation: Activation
     returned: int
-    """How many operations of the predecessor became dispatchable again."""
+    """Inherited operations that became dispatchable again."""
     in_doubt: int
-    """How many went in doubt."""
 
 
 class OutboxState:
-    """Plain data. Readers may look at every attribute and change none."""
+    """Plain data, changed only by the outbox's rules."""
 
     def __init__(self) -> None:
         self.operations = OperationsById()
         """Every operation, by operation id, in log order."""
         self.by_index = OperationsByIndex()
         self.in_order: list[Operation] = []
-        """The same once more, and those that were forgotten since it was swept last. It only ever grows at its
-        end, or is replaced, so that a snapshot may read it from another thread."""
+        """Also has forgotten operations until a sweep. Only appended to or replaced: snapshot threads read it."""
         self.pending: dict[str, dict[int, Operation]] = {}
-        """By resource, then by index in the order of their places: the operations that are not terminal."""
+        """Unfinished operations by resource and index, in place order."""
         self.dead: dict[str, dict[int, Operation]] = {}
         """By resource, then by index: the dead letters."""
         self.ended: deque[Operation] = deque()
-        """In the order of their ends: the operations that may be forgotten one day."""
+        """Final operations, in the order they finished."""
         self.retention = Retention()
         self.forgotten = 0
         """How many operations were forgotten."""
         self.forgotten_ids_ns = 0
-        """The highest time in the id of a forgotten operation, nanoseconds since the Unix epoch: an id that bears an
-        earlier one and is not known may have been forgotten."""
+        """The latest timestamp in a forgotten id. An unknown id that is no newer may have been forgotten."""
         self.counts: dict[str, dict[OperationState, int]] = {}
         """By resource: how many operations are in each state."""
         self.tokens: dict[str, Activation] = {}
@@ -62,7 +59,7 @@ class OutboxState:
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.terms = 0
-        """The sum that stands for all of the above (``state_digest``)."""
+        """The sum of digest terms (``state_digest``)."""
         self.cluster_time_ns = 0
         self.last_applied = 0
         """Index of the last outbox entry applied; entries of other kinds do not move it."""
@@ -71,12 +68,12 @@ class OutboxState:
 
     @property
     def done_watermark(self) -> int:
-        """Every operation whose place is up to this has ended, dead letters among them."""
+        """Every operation up to this place is finished or dead."""
         firsts = [next(iter(pending.values())).place for pending in self.pending.values() if pending]
         return min(firsts) - 1 if firsts else self.last_applied
 
     def place_operation(self, operation: Operation) -> None:
-        """Put an operation into the tables that go by its state. Those of one resource, in the order of places."""
+        """Add an operation to the counts and to the table for its state."""
         resource, state = operation.resource, operation.state
         counts = self.counts.get(resource)
         if counts is None:
@@ -90,8 +87,7 @@ class OutboxState:
             self.dead[resource][operation.index] = operation
 
     def discard(self) -> None:
-        """Free a state that nobody needs any more, operation by operation: to free all of them in one go would
-        stop every other thread for as long as that takes."""
+        """Free the state in small steps. Freeing it at once would hold the GIL throughout."""
         being_read = any(not capture.ended for capture in self.captures.active)
         if not being_read:  # An open capture still needs this table.
             self.by_index.discard()

@@ -1,9 +1,4 @@
-"""Mappings that never move all of themselves at once.
-
-A dict that outgrows its table copies it while it holds the interpreter: with a million entries that stops every
-other thread, and with them the node's loop, for a tenth of a second, and with ten million for a whole one.
-Each of these is many dicts of which one at a time outgrows its own.
-"""
+"""Sharded mappings. Resizing a single dict holds the GIL, and blocks the node's loop for 0.1 s per million entries."""
 
 from __future__ import annotations
 
@@ -14,11 +9,11 @@ from .operation import Operation
 ID_PARTS = 128
 """A power of two. With ten million operations each part has eighty thousand."""
 INDEX_BITS = 13
-"""A part holds the operations of so many (as a power of two) indexes."""
+"""Each shard covers ``2**INDEX_BITS`` indexes."""
 
 
 class OperationsById(MutableMapping[str, Operation]):
-    """By operation id. Which part an id is in is up to the process; the order is that of the log all the same."""
+    """Sharded by hash, which differs between processes. Iteration is always in log order."""
 
     __slots__ = ("_parts",)
 
@@ -44,7 +39,7 @@ class OperationsById(MutableMapping[str, Operation]):
         return sum(map(len, self._parts))
 
     def __iter__(self) -> Iterator[str]:
-        """In log order, for which they are sorted: nothing that is called often does this."""
+        """Sorts all operations, so keep it off the hot path."""
         items = [item for part in self._parts for item in part.items()]
         items.sort(key=lambda item: item[1].index)
         return iter([operation_id for operation_id, _ in items])
@@ -57,7 +52,7 @@ class OperationsById(MutableMapping[str, Operation]):
 
 
 class OperationsByIndex(MutableMapping[int, Operation]):
-    """By index in the log, in its order as long as they are put in in that order."""
+    """Sharded by index range. Iterates in log order, provided that insertion was in log order."""
 
     __slots__ = ("_parts",)
 
@@ -86,11 +81,11 @@ class OperationsByIndex(MutableMapping[int, Operation]):
     def __delitem__(self, index: int) -> None:
         part = self._parts[index >> INDEX_BITS]
         del part[index]
-        if not part:  # A dict keeps the room that it had: every part there ever was would stay.
+        if not part:  # An emptied dict keeps its memory.
             del self._parts[index >> INDEX_BITS]
 
     def first(self) -> int:
-        """The index that was put in before all others that are there; 0 if there is none."""
+        """The oldest index, or 0 if there is none."""
         for part in self._parts.values():
             return next(iter(part))
         return 0

@@ -1,23 +1,18 @@
-"""The life of an operation as a table (docs/lifecycle.md).
+"""The transition table of an operation (docs/lifecycle.md).
 
-Every arrow of the state diagram stands here once, and an arrow that does not stand here does not
-happen: the machine looks the next state up, and a missing pair means that the log entry is a no-op
-for this operation. Conditions on token and attempt are the machine's, because they are comparisons
-and not states.
+An entry without a matching transition is a no-op for the operation. The rules also check token and attempt.
 
     submit > COMMITTED > DISPATCHED > SUCCEEDED
                  ^            |-----> RETRY_WAIT > DISPATCHED
                  |            |-----> FAILED | DEAD
                  '------------|-----> IN_DOUBT > SUCCEEDED | RETRY_WAIT | DEAD
 
-    COMMITTED, RETRY_WAIT > CANCELLED        somebody does not want it any more
-    COMMITTED, RETRY_WAIT > DEAD             its deadline has passed
-    DEAD > COMMITTED | FAILED | SUCCEEDED    redriven, or discarded, or it was applied after all
+    COMMITTED, RETRY_WAIT > CANCELLED        cancelled
+    COMMITTED, RETRY_WAIT > DEAD             its deadline passed
+    DEAD > COMMITTED | FAILED | SUCCEEDED    redriven, discarded, or found to be applied
 
-Two rules can be read off it. *Success is a fact*: it is possible from every state that is not
-final, also from COMMITTED, because a fenced effect runs beside its dispatch entry and may be
-done before it, and from DEAD, because somebody may have been mistaken. *Failure is an opinion*:
-it is possible from DISPATCHED alone.
+A success is accepted in every non-final state: a fenced effect may finish before its dispatch entry commits, and a
+command may have been declared dead by mistake. A failure is accepted only in DISPATCHED.
 """
 
 from __future__ import annotations
@@ -28,7 +23,7 @@ from .operation import FINAL, OperationState
 
 
 class Verdict(IntEnum):
-    """What an outcome row says of one attempt. Stored in the log: numbers are never reused."""
+    """The outcome of one attempt. Stored in the log: numbers are never reused."""
 
     SUCCEEDED = 0
     FAILED = 1
@@ -38,27 +33,27 @@ class Verdict(IntEnum):
     RETRY = 3
     """Definite and retryable: counts as a failure, next try at ``next_try_ns``."""
     NOT_ATTEMPTED = 4
-    """Definitely not applied, through no fault of its own: counts nothing."""
+    """Definitely not applied, and not counted as a failure."""
     IN_DOUBT = 5
     """May have been applied, and the resource cannot tell."""
     UNANSWERED = 6
     """Counts as a failure and is tried again at ``next_try_ns`` like RETRY, but may have been applied."""
     UNHEARD = 7
-    """Counts nothing, like NOT_ATTEMPTED, but may have been applied: the resource recognises it if it was."""
+    """Like NOT_ATTEMPTED, but it may have been applied. The resource would recognise a repeat."""
 
 
 class Finding(IntEnum):
-    """What became of a command in doubt. Stored in the log: numbers are never reused."""
+    """The resolution of a command in doubt. Stored in the log: numbers are never reused."""
 
     DONE = 0
     NOT_DONE = 1
-    """It was not, and it is given up: a dead letter, which may be redriven."""
+    """Not applied. It becomes a dead letter."""
     ABSENT = 2
-    """The resource, whose fence this leader holds, says that it was not: it may be tried again."""
+    """Not applied, according to a query after the claim. It may be retried."""
 
 
 class Trigger(StrEnum):
-    """What can move an operation."""
+    """The cause of a transition."""
 
     DISPATCH = "dispatch"
     SUCCESS = "success"
@@ -66,14 +61,14 @@ class Trigger(StrEnum):
     DEATH = "death"
     RETRY = "retry"
     RELEASE = "release"
-    """Not attempted, free at once."""
+    """Not attempted; may be dispatched again at once."""
     POSTPONE = "postpone"
-    """Not attempted, free from ``next_try_ns`` on."""
+    """Not attempted; may be dispatched again at ``next_try_ns``."""
     DOUBT = "doubt"
     TAKE_OVER = "take-over"
-    """A new leader holds the fence: what its predecessor had under way may be dispatched again."""
+    """A new leader holds the fence, and may dispatch its predecessor's commands again."""
     TAKE_OVER_NAKED = "take-over-naked"
-    """The same where neither fence nor key protects: never again without a person or a query."""
+    """A takeover without a fence or key: an operator or a query must resolve the command."""
     CANCEL = "cancel"
     CANCEL_LATER = "cancel-later"
     """Cancel as soon as the running attempt is known not to have been applied."""
@@ -83,9 +78,9 @@ class Trigger(StrEnum):
     """A pending cancellation completes."""
     EXPIRE = "expire"
     GIVE_UP = "give-up"
-    """An operator says of one in doubt that it was not applied."""
+    """An operator resolves a command in doubt as not applied."""
     ABSENT = "absent"
-    """Its resource says so."""
+    """A query shows that a command in doubt was not applied."""
     REDRIVE = "redrive"
     DISCARD = "discard"
 
@@ -129,15 +124,14 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
 ARROWS: frozenset[tuple[str, str]] = frozenset(
     (before.value, after.value) for arrows in TRANSITIONS.values() for before, after in arrows.items()
 )
-"""Every (state, next state) that one entry may draw."""
+"""Every legal (state, next state) pair."""
 
 TAKE_OVER_BY_GUARANTEE: dict[str, Trigger] = {
     "fenced": Trigger.TAKE_OVER,
     "keyed": Trigger.TAKE_OVER,
     "naked": Trigger.TAKE_OVER_NAKED,
 }
-"""What a guarantee makes of an attempt without an outcome
-(docs/guarantees.md). The keys are the values of ``raft.ports.Guarantee``."""
+"""What happens to an inherited attempt without an outcome, by ``raft.ports.Guarantee`` value."""
 
 if any(before in FINAL for arrows in TRANSITIONS.values() for before in arrows):
-    raise AssertionError("a final state has an arrow out of it")
+    raise AssertionError("a final state has an outgoing transition")

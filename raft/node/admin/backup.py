@@ -94,11 +94,11 @@ class BackupCalls:
         self._drop(str(parameters.get("session") or ""))
         reply({}, None)
 
-    # -- inside -----------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _capture(self) -> dict[str, Any]:
         if len(self._sessions) >= SESSIONS_MAX:
-            raise Busy(f"{SESSIONS_MAX} snapshots are being saved from this node already", next_step="wait for one")
+            raise Busy(f"{SESSIONS_MAX} snapshots are being saved from this node already", next_step="retry later")
         label = self._label()
         self._begun += 1
         name = f"{self._prefix}-{self._begun}"
@@ -121,7 +121,7 @@ class BackupCalls:
             return raft.snapshot
         if applied + 1 < raft.log.window_start:
             # The label needs the time of that entry, which is no longer in memory.
-            raise Busy("this node is still applying committed entries", next_step="ask again")
+            raise Busy("this node is still applying committed entries", next_step="retry")
         if not applied or not raft.configuration_at(applied)[1].voters:
             raise NotFound("this node has applied nothing yet", next_step="fencepost status")
         return label_at(raft, applied)
@@ -143,8 +143,8 @@ class BackupCalls:
         session = self._sessions.get(name)
         if session is None:
             raise NotFound(
-                f"this node knows no session {name!r}: it has restarted since, or the session was idle for too long",
-                next_step="begin again",
+                f"no session {name!r}: it has expired, or the node has restarted",
+                next_step="start the snapshot again",
             )
         return name, session
 

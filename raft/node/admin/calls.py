@@ -108,7 +108,7 @@ def timeout_of(parameters: dict[str, Any]) -> float:
 
 def not_leader(leader: str, leader_address: Callable[[str], str]) -> NotLeader:
     if not leader:
-        return NotLeader("this node does not lead, and knows of no leader", next_step="fencepost status")
+        return NotLeader("this node is not the leader, and knows of no leader", next_step="fencepost status")
     return NotLeader(f"{leader} leads, at {leader_address(leader) or 'an address that is not known yet'}")
 
 

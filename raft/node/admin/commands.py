@@ -83,7 +83,7 @@ class CommandCalls:
         tenure.ask(operation, call.contained(answered))
 
     def redrive(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``note``, ``not_applied`` (an operator's word), ``timeout_s``."""
+        """``id``, ``note``, ``not_applied`` (asserted by the operator), ``timeout_s``."""
         tenure, operation, note = self._find(parameters)
         if operation.state is not OperationState.DEAD:
             raise _wrong(operation, "only a dead letter can be redriven")
@@ -119,13 +119,13 @@ class CommandCalls:
         self._propose(call, operation, Discard(operation.operation_id, note), "discarded")
 
     def resolve(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``as`` (``done`` or ``failed``), ``note`` (required), ``result`` (of what is done), ``timeout_s``."""
+        """``id``, ``as`` (``done`` or ``failed``), ``note`` (required), ``result`` (if done), ``timeout_s``."""
         tenure, operation, note = self._find(parameters)
         finding = _FINDINGS.get(str(parameters.get("as")))
         if finding is None:
             raise CommandInvalid("'as' must be done or failed")
         if not note:
-            raise CommandInvalid("a resolution needs a note: who looked, and where", next_step="--note TEXT")
+            raise CommandInvalid("a resolution needs a note: who checked, and how", next_step="--note TEXT")
         result = parameters.get("result") or b""
         result = result.encode() if isinstance(result, str) else result
         if not isinstance(result, bytes):
@@ -145,7 +145,7 @@ class CommandCalls:
             self._propose(call, operation, entry, "resolved")
 
     def claim(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``name``: have the leader claim the fence of a resource again, as after that was restored."""
+        """``name``. Claims the resource's fence again, for example after a restore."""
         tenure = self._leading()
         name = str(parameters.get("name", ""))
         if not tenure.has(name):
@@ -153,13 +153,13 @@ class CommandCalls:
         tenure.claim_again(name)
         reply({"resource": name, "token": token_json(tenure.token)}, None)
 
-    # -- inside -----------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _leading(self) -> Tenure:
         tenure = self.acting()
         require_leader(self.loop, self.leader_address)
         if tenure is None:
-            raise NotLeader("this leader is still catching up", next_step="ask again")
+            raise NotLeader("this leader is still catching up", next_step="retry")
         return tenure
 
     def _find(self, parameters: dict[str, Any]) -> tuple[Tenure, Operation, str]:
@@ -188,7 +188,7 @@ class _RequestSink(ProposalSink):
     _word: str
 
     def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
-        self._call.fail(NotLeader("this node does not lead any more: nothing was done", next_step="ask again"))
+        self._call.fail(NotLeader("this node is no longer the leader: nothing was done", next_step="retry"))
 
     def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         operation = self._operation
@@ -199,7 +199,7 @@ class _RequestSink(ProposalSink):
                 self._call.fail(_wrong(operation, "it went in doubt before it could be cancelled"))
             elif not operation.cancel_ns:
                 # The entry carried the token of an earlier term, so it was a no-op.
-                self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="ask again"))
+                self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry"))
             else:
                 self._call.answer(_body(operation, "requested"))
         elif self._word != "cancelled" and not results[0]:
@@ -241,7 +241,7 @@ def _redrive_unsafe(operation: Operation) -> WrongState:
     return _wrong(
         operation,
         "an attempt may have been applied at its old place, and may not be recognised at a new one",
-        f"look at the resource; if it was not applied:  {redrive};  if it was:  {resolve}",
+        f"check the resource; if it was not applied:  {redrive};  if it was:  {resolve}",
     )
 
 

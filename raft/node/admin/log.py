@@ -1,4 +1,4 @@
-"""``log.entries``: committed entries as they stand in this node's log, a page at a time."""
+"""``log.entries``: pages of committed entries from this node's log."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ class MemberCalls:
         return {"member.add": self.add, "member.promote": self.promote, "member.remove": self.remove}
 
     def add(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``node``, ``address``, ``learner`` (stay one), ``timeout_s``, ``dry_run``."""
+        """``node``, ``address``, ``learner`` (do not promote), ``timeout_s``, ``dry_run``."""
         node, address = _node_id(parameters), str(parameters.get("address") or "")
         configuration = self.loop.raft.configuration
         if _ADDRESS.fullmatch(address) is None:
@@ -127,7 +127,7 @@ class _MembershipChange:
         self._done = 0
         self._committing = False
         """The current step may be in the log, so a timeout means an unknown outcome."""
-        self._why_not_yet = "the leader has not looked at it yet"
+        self._why_not_yet = "the leader has not processed it yet"
         self._call = PendingCall(calls.loop, reply, timeout_s, self._overdue)
         pause_ns = calls.loop.raft.options.heartbeat_interval
         self._pause_s = pause_ns / 1e9
@@ -148,7 +148,7 @@ class _MembershipChange:
                 self._call.later(self._pause_s, self.next_step)
         elif self._done:
             lost = refusal.code == NotLeader.code
-            self._call.fail(self._half_done("this node does not lead any more" if lost else why))
+            self._call.fail(self._half_done("this node is no longer the leader" if lost else why))
         else:
             self._call.fail(refused_as(refusal, self._calls.leader_address, "fencepost member list"))
 

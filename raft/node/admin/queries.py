@@ -146,7 +146,7 @@ class NodeQueries:
         }
 
     def _state_digest(self) -> dict[str, Any] | None:
-        """This node's last point of comparison with the others; None where nothing is compared."""
+        """The latest digest, or None if states are not compared."""
         if self.loop.divergence is None:
             return None
         ledger = self.loop.divergence.ledger
@@ -186,7 +186,7 @@ class NodeQueries:
             raise NotLeader(
                 f"no command {operation_id!r} is applied on node {self.identity['node_id']}, "
                 "which is not the leader or is still catching up",
-                next_step="ask again, or another node",
+                next_step="retry, or try another node",
             )
         if operation is None:
             raise NotFound(
@@ -215,7 +215,7 @@ class NodeQueries:
         return body
 
     def _knows_every_command(self) -> bool:
-        """Whether what was committed before this moment is applied here, as far as the lease tells."""
+        """Whether this node holds the lease and has applied all earlier terms."""
         return self.loop.holds_lease() and self.loop.applier.last_applied >= self.loop.term_start_index()
 
     def _summary(self, operation: Operation) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from ..handle import LoopHandle
 from ..log_reader import LogReader
 
 PIECE_ENTRIES = 1000
-"""Applied in one go; more waits for the loop's next turn."""
+"""Entries applied per turn of the loop."""
 
 CHUNK_ENTRIES = 16_384
 """The limits of one disk read, with ``CHUNK_BYTES``."""
@@ -56,10 +56,10 @@ class ApplyBacklog:
                 self._advance()
 
     def snapshot(self, label: Snapshot) -> None:
-        """Take a snapshot of exactly this index: now, or on the way."""
+        """Take a snapshot when exactly this index is applied."""
         applied = self._applier.last_applied
         if not applied <= label.last_index <= max(self._apply_to, applied):
-            raise AssertionError(f"snapshot of {label.last_index} asked for, and {applied} is applied")
+            raise AssertionError(f"snapshot of {label.last_index} requested, but {applied} is applied")
         self._due = label
         self._take_due()
 
@@ -70,7 +70,7 @@ class ApplyBacklog:
             self._due = None
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
 
-    # -- one piece --------------------------------------------------------------------------------
+    # -- applying ----------------------------------------------------------------------------------
 
     def _advance(self) -> None:
         first, last = self._applier.last_applied + 1, self._limit()
@@ -102,10 +102,10 @@ class ApplyBacklog:
             self._due = None
             self._take(due)
 
-    # -- where they come from ---------------------------------------------------------------------
+    # -- reading -----------------------------------------------------------------------------------
 
     def _next(self, first: int, last: int) -> list[Entry]:
-        """Entries from ``first`` on, at most to ``last``; none as long as they are being read."""
+        """Entries from ``first`` up to at most ``last``. Empty while they are being read."""
         log = self._raft.log
         if not self._ready:
             if first >= log.window_start:
@@ -132,7 +132,9 @@ class ApplyBacklog:
             return
         if first == wanted:
             if not entries:
-                raise AssertionError(f"entry {first} is compacted, and applied is {self._applier.last_applied}")
+                raise AssertionError(
+                    f"entry {first} is compacted, but the applied index is {self._applier.last_applied}"
+                )
             self._ready += entries
         # Otherwise the state was replaced meanwhile.
         if not self._scheduled:

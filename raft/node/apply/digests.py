@@ -14,7 +14,7 @@ from ...core.configuration import Configuration
 from ...core.quorum import VoteResult, vote_result
 
 POINT_ENTRIES = 1_000
-"""The same on all nodes. Where it is not, they compare what is a multiple of both."""
+"""Nodes with different values compare at common multiples."""
 KEPT_POINTS = 64
 """Points kept for comparison with slower nodes."""
 
@@ -24,25 +24,25 @@ Digests = Mapping[int, bytes]
 
 class Standing(Enum):
     DIFFERS = "differs"
-    """Some node has another state, and it is not known that this one is in the minority."""
+    """Another node's state differs, but this node is not known to be in the minority."""
     OUTVOTED = "outvoted"
-    """A majority of the voters agrees on another state than this node's."""
+    """A majority of the voters agrees on a different state."""
 
 
 class Finding(NamedTuple):
-    """A difference between this node and others, of one machine at one point."""
+    """A digest mismatch for one state machine at one point."""
 
     standing: Standing
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: int  # type: ignore[assignment]  # shadows tuple.index
     kind: int
     own: bytes
     other: bytes
     holders: tuple[str, ...]
-    """Who has ``other``, sorted."""
+    """The nodes that have ``other``, sorted."""
 
 
 class DigestLedger:
-    """What one node knows of its own and the others' digests."""
+    """This node's recent digests and those of its peers."""
 
     def __init__(self, node_id: str, *, kept: int = KEPT_POINTS) -> None:
         self._node_id = node_id
@@ -51,11 +51,10 @@ class DigestLedger:
         self._others: dict[int, dict[str, Digests]] = {}
         """By index, then by node id."""
         self._told: dict[tuple[int, int, tuple[str, ...]], None] = {}
-        """Differences that were found already, in order."""
+        """Differences already reported, oldest first."""
         self.agreed_index = 0
         """The highest point at which a majority of the voters, this node among them, has this node's digests."""
         self.differences = 0
-        """How many were found."""
 
     @property
     def newest(self) -> tuple[int, Digests] | None:
@@ -76,13 +75,13 @@ class DigestLedger:
         return self._judge(index)
 
     def heard(self, source: str, index: int, digests: Digests) -> list[Finding]:
-        """Another node says what it has at ``index``."""
+        """Record a peer's digests at ``index``."""
         self._others.setdefault(index, {})[source] = digests
         _keep_highest(self._others, self._kept)
         return self._judge(index)
 
     def forget(self) -> None:
-        """This node's state was replaced by a snapshot of another: what it had before says nothing about it."""
+        """Drop this node's digests, because a snapshot has replaced its state."""
         self._own.clear()
         self._told.clear()
 
@@ -124,7 +123,7 @@ class DigestLedger:
 
 
 def _is_majority(configuration: Configuration, nodes: Iterable[str]) -> bool:
-    """Of both parts, where the configuration is joint."""
+    """A joint configuration needs a majority of both voter sets."""
     if not configuration.voters:
         return False
     return vote_result(configuration, dict.fromkeys(nodes, True)) is VoteResult.WON

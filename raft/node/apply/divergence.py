@@ -86,7 +86,7 @@ class DivergenceWatch(LoopObserver):
                 f"after entry {index} the state of node {self._loop.raft.node_id} has the digest {finding.own.hex()}, "
                 f"and a majority of the voters ({holders}) has {finding.other.hex()} (machine of entry kind "
                 f"{finding.kind})",
-                next_step="keep its data directory for study, remove the node, and add a new one under a new name; "
+                next_step="keep its data directory for analysis, remove the node, and add a new one under a new name; "
                 "fencepost explain STATE_DIVERGED",
             )
             self._loop.end_diverged(error)

@@ -17,14 +17,15 @@ RAFTS_OWN = frozenset({int(EntryKind.NO_OP), int(EntryKind.CONFIGURATION)})
 
 @runtime_checkable
 class PreparingMachine(Protocol):
-    """A :class:`~fencepost.raft.ports.Machine` whose ``restore`` comes in two halves, so that the long
-    one need not hold the loop. ``prepare`` touches no machine and may run on any thread."""
+    """A machine that restores in two steps. The slow one, ``prepare``, changes nothing and may run on any thread."""
 
     def prepare(self, chunks: Iterable[bytes]) -> Any: ...
 
     def adopt(self, prepared: Any) -> None:
-        """Replace the whole state. Short, and does not fail. It may leave the old one in ``prepared``, whose
-        method ``discard``, if it has one, is called on another thread afterwards."""
+        """Replace the state. Must be fast and must not fail.
+
+        It may leave the old state in ``prepared``, whose optional ``discard()`` is then called on another thread.
+        """
 
 
 @runtime_checkable
@@ -34,20 +35,19 @@ class Discardable(Protocol):
 
 @runtime_checkable
 class DigestingMachine(Protocol):
-    """A :class:`~fencepost.raft.ports.Machine` whose state nodes compare with each other's (``digests``)."""
+    """A machine whose state is compared between nodes."""
 
     def state_digest(self) -> bytes:
-        """A few bytes, the same on two nodes exactly if their states are the same, and short to make: it is called on
-        the node's loop, every thousand entries. The first byte says how it was made; change it with that."""
+        """A short digest whose first byte is its version. Must be fast: it runs on the node's loop."""
 
 
 class PreparedState(NamedTuple):
-    """A snapshot's state, read and verified, of all machines."""
+    """The decoded and verified state of all machines in a snapshot."""
 
     by_kind: dict[int, Any]
 
     def discard(self) -> None:
-        """Free it, or the old state that was exchanged for it. For another thread than the loop's."""
+        """Free this state, or the old one that was swapped into it. Call it off the node's loop."""
         while self.by_kind:
             _, state = self.by_kind.popitem()
             if isinstance(state, Discardable):
@@ -55,11 +55,7 @@ class PreparedState(NamedTuple):
 
 
 class Applier:
-    """Hands each entry to the machine of its kind.
-
-    An entry that no machine here knows, or on which a machine raises, is not skipped: the error
-    goes up, the node stops, and ``last_applied`` stays before it.
-    """
+    """Passes each entry to the machine for its kind. An unknown or failing entry stops the node: none is skipped."""
 
     def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
         """``point_entries``: digests of the state are taken at the multiples of this index."""
@@ -73,7 +69,7 @@ class Applier:
         self._points: list[tuple[int, Digests]] = []
 
     def apply(self, entries: list[Entry]) -> list[Any]:
-        """Apply entries that follow ``last_applied``; one result an entry, None where Raft made it."""
+        """Apply the entries after ``last_applied``. Returns one result each, None for Raft's own entries."""
         first, every = entries[0].index, self._point_entries
         points = range(first + -first % every, entries[-1].index + 1, every)
         if not points:
@@ -86,11 +82,11 @@ class Applier:
         return results
 
     def digests(self) -> Digests:
-        """Of the state now, by entry kind; without the machines that have none."""
+        """The current digests by entry kind, for the machines that have one."""
         return {kind: machine.state_digest() for kind, machine in self._digesting.items()}
 
     def take_points(self) -> list[tuple[int, Digests]]:
-        """The points passed since this was called last, with the digests there."""
+        """The points passed since the last call, with their digests."""
         points, self._points = self._points, []
         return points
 
@@ -112,8 +108,7 @@ class Applier:
         return results
 
     def capture(self) -> Iterator[bytes]:
-        """The state of all machines after ``last_applied``, as the contents of a snapshot. Taken now; may be
-        drawn later and on another thread, while entries are applied."""
+        """Capture all machines now. The snapshot contents may be consumed later, on another thread."""
         return encode_snapshot([(kind, machine.snapshot()) for kind, machine in self._machines.items()])
 
     def prepare(self, contents: Iterable[bytes]) -> PreparedState:
@@ -125,7 +120,7 @@ class Applier:
         return PreparedState(decode_snapshot(contents, readers))
 
     def adopt(self, prepared: PreparedState, last_index: int) -> None:
-        """Replace the state of all machines: it is the one after ``last_index``. All of them or none."""
+        """Replace the state of all machines, or of none, by the state at ``last_index``."""
         # Machines that decode only now go first, because they can still fail.
         for kind, machine in self._machines.items():
             if not isinstance(machine, PreparingMachine):

@@ -1,7 +1,4 @@
-"""The state machine behind plain proposals of a node that was started from the command line.
-
-It keeps nothing: the log itself is what the submitter wanted. An embedder puts his own machine here.
-"""
+"""The default state machine for plain proposals. An embedding application supplies its own."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from ...core.errors import StorageCorrupt, StorageFormatUnknown
 
 FORMAT_VERSION = 1
 _STATE = struct.Struct(">BQ")
-"""Version, how many entries."""
+"""Version, entry count."""
 
 
 class PlainLog:
@@ -42,7 +39,7 @@ class PlainLog:
                 next_step="install the version that wrote it",
             )
         if len(state) != _STATE.size:
-            raise StorageCorrupt(f"plain log's snapshot of {len(state)} bytes, which has {_STATE.size}")
+            raise StorageCorrupt(f"plain log snapshot has {len(state)} bytes, expected {_STATE.size}")
         return int(_STATE.unpack(state)[1])
 
     def adopt(self, prepared: int) -> None:

@@ -14,13 +14,13 @@ class ChangeSink(Protocol):
     """Receives the result of one membership change. Called on the node's loop; must not raise."""
 
     def refused(self, refusal: Refused) -> None:
-        """Certainly not made, and why."""
+        """The change was not appended."""
 
     def committed(self, index: int, term: int) -> None:
         """The configuration at ``index`` is committed, and applied here."""
 
     def lost(self) -> None:
-        """Certainly not made: another leader wrote something else in its place."""
+        """Another leader overwrote the change."""
 
     def unknown(self) -> None: ...
 

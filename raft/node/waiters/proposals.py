@@ -70,7 +70,7 @@ class Waiters:
         batches.append(_Batch(sink, keys, first_index, term))
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        """These consecutive entries were applied: end every waiter that they decide."""
+        """Resolve the waiters of these consecutive entries."""
         if self._batches or self._overtaken:
             start = entries[0].index
             for batch in self._take(entries[-1].index):
@@ -100,8 +100,7 @@ class Waiters:
     @staticmethod
     def _decide(batch: _Batch, keys: Sequence[Any], entries: list[Entry], results: list[Any]) -> None:
         if entries[-1].term == batch.term:
-            # Terms never fall along a log, and the leader of the term wrote all of these before
-            # the last one: they are this batch's own.
+            # Terms never decrease along the log, so the earlier entries are this batch's too.
             batch.sink.applied(keys, entries, results)
             return
         ours = sum(1 for entry in entries if entry.term == batch.term)

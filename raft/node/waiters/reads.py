@@ -20,7 +20,7 @@ class ReadSink(Protocol):
         """This node knows no leader, or has just been deposed."""
 
     def expired(self) -> None:
-        """No quorum confirmed it in time, or the state here did not get that far."""
+        """The read was not confirmed, or its index not applied, in time."""
 
 
 @dataclass(slots=True)
@@ -38,7 +38,7 @@ class Reads:
         self._last_id = 0
         self._asked: dict[bool, list[int]] = {False: [], True: []}
         self._confirmed: list[int] = []
-        """Those that only wait until the state here is new enough."""
+        """Confirmed reads that wait for their index to be applied."""
 
     def __len__(self) -> int:
         return len(self._reads)
@@ -60,7 +60,7 @@ class Reads:
         for answer in answers:
             read = self._reads.get(answer.request_id)
             if read is None:
-                continue  # It took too long.
+                continue  # Expired.
             if isinstance(answer, ReadRefused):
                 del self._reads[answer.request_id]
                 read.sink.refused(answer.leader)

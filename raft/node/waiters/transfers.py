@@ -21,11 +21,11 @@ class TransferSink(Protocol):
         """The transfer failed, and this node is the leader."""
 
     def unknown(self) -> None:
-        """This node does not lead any more, and has not heard who does."""
+        """This node is no longer the leader, and knows of no other."""
 
 
 class Transfers:
-    """At most one transfer is under way; several may wait for its end."""
+    """The requests that wait for the current transfer."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[int, TransferSink]] = []
@@ -46,7 +46,7 @@ class Transfers:
             return
         for sink in self._take():
             if change.leader == node_id:
-                sink.ended("nobody else was elected")
+                sink.ended("no other node was elected")
             else:
                 sink.done(change.leader, change.term)
 
