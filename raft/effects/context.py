@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import ParamSpec, Protocol
 
 from ..core.token import FencingToken
 from ..outbox.codec import OutcomeRow, Retention
@@ -14,36 +13,8 @@ from ..ports import Clock, Randomness, Resource
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from .proposing import Proposer
+from .proposing import NodeLoop
 from .runtime import EffectsRuntime
-
-_P = ParamSpec("_P")
-
-
-class NodeLoop(Proposer, Protocol):
-    """What effects need of ``raft.node.loop.RaftLoop``."""
-
-    def step_down(self, reason: str) -> None: ...
-
-    def holds_lease(self) -> bool: ...
-
-    def term_start_index(self) -> int:
-        """Index of this leader's no-op."""
-
-    def last_leader_contact_ns(self) -> int:
-        """When another leader was last heard, monotonic nanoseconds; 0 if never."""
-
-    def cluster_time_ns(self) -> int:
-        """The current cluster time. Every deadline in the log refers to it."""
-
-    def knows_time(self) -> bool:
-        """Whether this leader has read a majority of the clocks. Until then its proposals wait."""
-
-    def time_uncertainty_ns(self) -> int:
-        """How much more time than cluster time shows may have passed since earlier terms."""
-
-    def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
-        """Wrap a callback so that an exception stops the node."""
 
 
 @dataclass(slots=True)

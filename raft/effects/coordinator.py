@@ -20,11 +20,12 @@ from ..ports import Clock, Fence, Randomness, Resource
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
-from .context import EffectsContext, ManagedResource, NodeLoop
+from .context import EffectsContext, ManagedResource
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .modes import ModeCalls, seen_json
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from .proposing import NodeLoop
 from .runtime import EffectsRuntime, GuardedRuntime
 from .tenure import Tenure
 from .timeouts import ANSWER_TIMEOUT_S, bounded
@@ -49,9 +50,9 @@ class EffectsCoordinator:
         clock: Clock,
         randomness: Randomness,
         loop: asyncio.AbstractEventLoop,
-        activation_policies: Mapping[str, ActivationPolicy] | None = None,
-        dispatch_policies: Mapping[str, DispatchPolicy] | None = None,
-        retention: Retention = Retention(),  # noqa: B008 - immutable
+        activation_policies: Mapping[str, ActivationPolicy],
+        dispatch_policies: Mapping[str, DispatchPolicy],
+        retention: Retention,
     ) -> None:
         """``holder`` identifies this process, also across restarts. Missing policies take their defaults."""
         self.holder = holder
@@ -72,7 +73,6 @@ class EffectsCoordinator:
         """The number of drains in progress."""
         self._when_idle: list[Callable[[], None]] = []
         self._handing_over = False
-        self._late = LateSuccesses()
         self.modes = ModeCalls(self._resources, self._runtime, self._authority)
         self.measures = {name: ResourceMeasures(clock.monotonic_ns) for name in self._resources}
         self.stale_refusals = dict.fromkeys(self._resources, 0)
@@ -81,8 +81,8 @@ class EffectsCoordinator:
             name: ManagedResource(
                 resource,
                 policies[name],
-                (dispatch_policies or {}).get(name, DispatchPolicy()),
-                (activation_policies or {}).get(name, ActivationPolicy()),
+                dispatch_policies.get(name, DispatchPolicy()),
+                activation_policies.get(name, ActivationPolicy()),
                 self.measures[name],
             )
             for name, resource in resources.items()
@@ -98,7 +98,7 @@ class EffectsCoordinator:
             randomness=randomness,
             loop=loop,
             stale_refusals=self.stale_refusals,
-            late=self._late,
+            late=LateSuccesses(),
             on_late=self._keep_late,
         )
 
@@ -280,18 +280,15 @@ class EffectsCoordinator:
         """The current tenure, once it has applied everything that earlier leaders committed."""
         return self._tenure if self._tenure is not None and self._tenure.recovered else None
 
-    def resource(self, name: str) -> Resource | None:
-        return self._resources.get(name)
-
     # -- helpers -----------------------------------------------------------------------------------
 
     def _authority(self) -> Authority | None:
         return None if self._tenure is None else self._tenure.authority
 
     def _keep_late(self, resource: str, token: FencingToken, rows: list[OutcomeRow]) -> None:
-        self._late.keep(resource, token, rows)
-        if self._tenure is not None and self._tenure.recovered:
-            self._late.propose(self._node_loop)
+        self._context.late.keep(resource, token, rows)
+        if self.acting is not None:
+            self._context.late.propose(self._node_loop)
 
     def _revoke(self) -> None:
         tenure, self._tenure = self._tenure, None

@@ -13,8 +13,7 @@ from ..logs import get_logger
 from ..outbox.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import AT_REST, Operation, OperationState
-from .context import NodeLoop
-from .proposing import propose
+from .proposing import NodeLoop, propose
 
 _LOG = get_logger("fencepost.effects")
 _FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)

@@ -21,6 +21,7 @@ from .proposing import propose
 from .queue import DispatchQueue
 
 _LOG = get_logger("fencepost.effects")
+_SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
 class Dispatcher:
@@ -143,14 +144,15 @@ class Dispatcher:
             return
         given_up = [self._why_not(operation) for operation in batch.operations]
         if any(given_up):
-            self._give_up(batch, given_up)
+            doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
+            self._executed(batch, doubts, None)
             return
         authority, resource = self._authority, self._resource
 
         async def execute() -> list[AttemptOutcome]:
             # Another handler may have delayed us. Check only the flag: the lease belongs to the node's thread.
             if authority.revoked:
-                return [AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)] * len(batch.attempts)
+                return [_SKIPPED] * len(batch.attempts)
             try:
                 answer = await resource.execute(authority.token, authority.holder, batch.attempts)
                 return checked(resource.name, answer, len(batch.attempts))
@@ -189,11 +191,6 @@ class Dispatcher:
         if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._latest_time_ns(operation)):
             return "an attempt may have been applied, and its idempotency key may have expired"
         return ""
-
-    def _give_up(self, batch: Batch, given_up: list[str]) -> None:
-        spared = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
-        outcomes = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else spared for why in given_up]
-        self._executed(batch, outcomes, None)
 
     def _executed(self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
         """Handle the result of ``execute``, on the node's loop."""

@@ -11,7 +11,7 @@ from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.codec import Outcome, OutcomeRow
 from .batch import in_parts
-from .proposing import Proposer, propose
+from .proposing import NodeLoop, propose
 
 _LOG = get_logger("fencepost.effects")
 
@@ -35,7 +35,7 @@ class LateSuccesses:
             return
         self._kept += [Outcome(resource, token, part) for part in in_parts(rows)]
 
-    def propose(self, proposer: Proposer) -> None:
+    def propose(self, proposer: NodeLoop) -> None:
         """Propose all of them. Recording a success twice is harmless."""
         kept, self._kept = self._kept, []
         for late in kept:

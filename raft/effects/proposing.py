@@ -1,25 +1,49 @@
-"""Appending the leader's own outbox entries."""
+"""The interface from effects to the node's loop, and appending the leader's own entries through it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, ParamSpec, Protocol
 
 from ..core.entry import Entry, EntryKind
 from ..outbox.codec import OutboxEntry, encode
 
+_P = ParamSpec("_P")
 
-class Proposer(Protocol):
-    """The part of the node's loop that effects need."""
+
+class NodeLoop(Protocol):
+    """What effects need of ``raft.node.loop.RaftLoop``."""
 
     def propose_internal(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
 
     def wake(self) -> None: ...
 
+    def step_down(self, reason: str) -> None: ...
+
+    def holds_lease(self) -> bool: ...
+
+    def term_start_index(self) -> int:
+        """Index of this leader's no-op."""
+
+    def last_leader_contact_ns(self) -> int:
+        """When another leader was last heard, monotonic nanoseconds; 0 if never."""
+
+    def cluster_time_ns(self) -> int:
+        """The current cluster time. Every deadline in the log refers to it."""
+
+    def knows_time(self) -> bool:
+        """Whether this leader has read a majority of the clocks. Until then its proposals wait."""
+
+    def time_uncertainty_ns(self) -> int:
+        """How much more time than cluster time shows may have passed since earlier terms."""
+
+    def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
+        """Wrap a callback so that an exception stops the node."""
+
 
 def propose(
-    proposer: Proposer,
+    proposer: NodeLoop,
     *entries: OutboxEntry,
     applied: Callable[[], None] = lambda: None,
     failed: Callable[[], None] = lambda: None,

@@ -10,6 +10,8 @@ from typing import Any, Protocol
 
 from ..core.errors import ResourceUnavailable
 
+CLOSE_TIMEOUT_S = 2.0
+
 Completion = Callable[[Any, BaseException | None], None]
 """Called on the node's loop with a result or an error."""
 
@@ -62,11 +64,9 @@ class ThreadRuntime:
         *,
         last: Callable[[], Coroutine[Any, Any, None]] | None = None,
         new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
-        close_timeout_s: float = 2.0,
     ) -> None:
         self._node_loop = node_loop
         self._last = last
-        self._close_timeout_s = close_timeout_s
         self._loop = new_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
@@ -102,13 +102,13 @@ class ThreadRuntime:
         if not self._closed:  # Checking whether the thread is alive would be a race.
             self._closed = True
             self._loop.call_soon_threadsafe(cancel)
-            deadline = asyncio.get_running_loop().time() + self._close_timeout_s
+            deadline = asyncio.get_running_loop().time() + CLOSE_TIMEOUT_S
             while self._tasks and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - another loop's
                 await asyncio.sleep(0.01)
             if self._last is not None:
                 ending = asyncio.run_coroutine_threadsafe(self._last(), self._loop)
                 with suppress(TimeoutError):  # A handler is blocking the loop. The thread is a daemon.
-                    async with asyncio.timeout(self._close_timeout_s):
+                    async with asyncio.timeout(CLOSE_TIMEOUT_S):
                         await asyncio.wrap_future(ending)
             self._loop.call_soon_threadsafe(self._loop.stop)
 
@@ -137,4 +137,4 @@ class LocalRuntime:
         for task in list(self._tasks):
             task.cancel()
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=2.0)
+            await asyncio.wait(self._tasks, timeout=CLOSE_TIMEOUT_S)

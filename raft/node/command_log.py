@@ -46,7 +46,6 @@ class CommandLog(LoopObserver):
         self._loop = loop
         self._lines = lines
         self._waiting: deque[dict[str, Any]] = deque()
-        self._scheduled = False
         self._allowed = float(LINES_AT_ONCE)
         self._allowed_at = loop.now()
         self._left_out = 0
@@ -78,17 +77,14 @@ class CommandLog(LoopObserver):
             self._report_skipped(self._loop.now())
             return
         self._waiting.append(line_of(operation))
-        if not self._scheduled:
+        if len(self._waiting) == 1:
             # Later, so that this turn's replies go out first.
-            self._scheduled = True
             self._loop.soon(self._write)
 
     def _write(self) -> None:
-        self._scheduled = False
         for _ in range(min(LINES_A_TURN, len(self._waiting))):
             _write(self._waiting.popleft())
         if self._waiting:
-            self._scheduled = True
             self._loop.soon(self._write)
 
     def _within_bound(self, operation: Operation) -> bool:

@@ -246,15 +246,10 @@ class RaftLoop:
             self.wake()
 
     def change_configuration(
-        self,
-        changes: Sequence[Change],
-        sink: ChangeSink,
-        *,
-        transition: Transition = Transition.AUTO,
-        unchecked: bool = False,
+        self, changes: Sequence[Change], sink: ChangeSink, *, transition: Transition = Transition.AUTO
     ) -> None:
         """Change the membership (thesis chapter 4). An empty list leaves a joint configuration."""
-        event = ChangeConfiguration(0, list(changes), transition, unchecked)
+        event = ChangeConfiguration(0, list(changes), transition)
         self._request(partial(self._change, event, sink), sink)
 
     def transfer_leadership(self, target: str, sink: TransferSink) -> None:

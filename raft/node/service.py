@@ -51,14 +51,14 @@ class ClientService(LoopObserver):
         machine: OutboxMachine,
         leader_address: Callable[[str], str],
         queries: Mapping[str, Query],
-        slow_queries: Mapping[str, AdminCall] | None = None,
+        slow_queries: Mapping[str, AdminCall],
     ) -> None:
         """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
         self._loop = loop
         self._machine = machine
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
-        self.router = CallRouter(self.reads, queries, slow_queries or {})
+        self.router = CallRouter(self.reads, queries, slow_queries)
         self._submissions = _SubmissionSink(self)
         self._proposals = _ClientSink(self)
         self._answers: dict[Connection, list[Answer]] = {}
@@ -253,14 +253,11 @@ class ClientService(LoopObserver):
 
     def _operation_ended(self, operation: Operation) -> None:
         """Answer the clients that wait for a command that finished or went in doubt."""
-        waiters = self._done_waiters.pop(operation.index, None)
-        if waiters:
-            for connection, request_id, replayed in waiters:
-                if operation.state in TERMINAL:
-                    answer = _done_answer(request_id, operation, replayed)
-                else:
-                    answer = _unknown_answer(request_id, operation, replayed, _doubt(operation))
-                self.queue(connection, answer)
+        for connection, request_id, replayed in self._done_waiters.pop(operation.index, ()):
+            if operation.state in TERMINAL:
+                self.queue(connection, _done_answer(request_id, operation, replayed))
+            else:
+                self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
 
     def _end_done_waiters(self, detail: str) -> None:
         self._done_expire_at = 0

@@ -9,14 +9,7 @@ from ..core.entry import Entry
 from ..core.token import FencingToken
 from .operation import FINAL, TERMINAL, HistoryRow, Operation, OperationState
 from .state import ActivationRecord, ElectionRecord, OutboxState
-from .state_digest import (
-    counters_term,
-    course_term,
-    kept_row_term,
-    operation_terms,
-    record_term,
-    sum_of,
-)
+from .state_digest import counters_term, course_term, kept_row_term, operation_terms, record_term, sum_of
 
 HISTORY_ROWS_MAX = 128
 """History rows kept per operation: the first and the most recent."""

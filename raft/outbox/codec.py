@@ -112,7 +112,7 @@ class Election(NamedTuple):
 
 
 class Cancel(NamedTuple):
-    """Cancels a command. ``absent``: a query after the claim showed that no earlier leader's attempt was applied."""
+    """Cancels a command. ``absent``: a query after the claim ruled out every attempt of earlier leaders."""
 
     operation_id: str
     token: FencingToken
@@ -224,15 +224,16 @@ def encode(entry: OutboxEntry) -> bytes:
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 
+def unknown_entry(what: str) -> UnknownEntry:
+    return UnknownEntry(f"{what}, which this version does not know", next_step="install the version that wrote it")
+
+
 def decode(data: bytes) -> OutboxEntry:
     """Decode a committed entry. Raises :class:`UnknownEntry`: the node must stop, not skip."""
     decoder = _DECODERS.get(data[:2])
     if decoder is None:
-        raise UnknownEntry(
-            f"outbox entry of format {data[0] if data else '-'} and type {data[1] if len(data) > 1 else '-'}, "
-            f"which this version does not know",
-            next_step="install the version that wrote it",
-        )
+        version, kind = (*data[:2], "-", "-")[:2]
+        raise unknown_entry(f"outbox entry of format {version} and type {kind}")
     try:
         entry: OutboxEntry = decoder.decode(memoryview(data)[2:])
     except msgspec.DecodeError as error:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ..core.entry import Entry
-from ..core.errors import UnknownEntry
 from ..core.token import FencingToken
 from .bookkeeping import (
     FENCED,
@@ -17,27 +16,11 @@ from .bookkeeping import (
     remember,
     trim_history,
 )
-from .codec import (
-    Activation,
-    Command,
-    Dispatch,
-    Election,
-    Outcome,
-    OutcomeRow,
-    digest,
-)
+from .codec import Activation, Command, Dispatch, Election, Outcome, OutcomeRow, digest, unknown_entry
 from .operation import HistoryRow, Operation, OperationState
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
-from .state_digest import (
-    arrow_check,
-    counters_term,
-    course_term,
-    record_term,
-    row_term,
-    submission_term,
-    sum_of,
-)
+from .state_digest import arrow_check, counters_term, course_term, record_term, row_term, submission_term, sum_of
 from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger, Verdict
 
 _COMMITTED = OperationState.COMMITTED
@@ -103,9 +86,6 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
     )
-    state.operations[operation_id] = operation
-    state.by_index[index] = operation
-    state.in_order.append(operation)
     state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))
     state.place_operation(operation)
     result: SubmitResult = _new_tuple(SubmitResult, (operation, False, False))
@@ -149,10 +129,8 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
 def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Operation]:
     resource, token, rows = outcome
     if not _VERDICTS.issuperset([row[2] for row in rows]):
-        raise UnknownEntry(
-            f"outcome at index {entry.index} with a verdict that this version does not know",
-            next_step="install the version that wrote it",
-        )
+        verdict = next(row.verdict for row in rows if row.verdict not in _VERDICTS)
+        raise unknown_entry(f"outcome at index {entry.index} with verdict {verdict}")
     pending, dead = state.pending.get(resource), state.dead.get(resource)
     if not pending and not dead:
         return []
@@ -242,11 +220,7 @@ def _after_cancel_request(
 def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -> list[Operation]:
     trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)
     if trigger is None:
-        raise UnknownEntry(
-            f"activation at index {entry.index} with guarantee {activation.guarantee!r}, "
-            f"which this version does not know",
-            next_step="install the version that wrote it",
-        )
+        raise unknown_entry(f"activation at index {entry.index} with guarantee {activation.guarantee!r}")
     resource, token = activation.resource, activation.token
     active = state.tokens.get(resource)
     if not is_current(state, entry, resource, token):

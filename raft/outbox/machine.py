@@ -14,9 +14,7 @@ from . import codec, lifecycle, operator_requests, retention
 from .lifecycle import Expired, SubmitResult
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
-from .state_digest import (
-    digest_of,
-)
+from .state_digest import digest_of
 
 __all__ = ["Expired", "OutboxMachine", "SubmitResult"]
 

@@ -6,16 +6,8 @@ History notes are replicated state: rewording one would make nodes of different 
 from __future__ import annotations
 
 from ..core.entry import Entry
-from ..core.errors import UnknownEntry
-from .bookkeeping import (
-    FENCED,
-    begin_change,
-    finish_change,
-    is_certainly_unapplied,
-    is_current,
-    is_fenced,
-)
-from .codec import Cancel, Discard, Expiry, Redrive, Resolve
+from .bookkeeping import FENCED, begin_change, finish_change, is_certainly_unapplied, is_current, is_fenced
+from .codec import Cancel, Discard, Expiry, Redrive, Resolve, unknown_entry
 from .operation import Operation, OperationState
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
@@ -101,10 +93,7 @@ def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[Op
 
 def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Operation]:
     if resolve.finding not in _FINDINGS:
-        raise UnknownEntry(
-            f"resolution at index {entry.index} with a finding that this version does not know",
-            next_step="install the version that wrote it",
-        )
+        raise unknown_entry(f"resolution at index {entry.index} with finding {resolve.finding}")
     operation = state.operations.get(resolve.operation_id)
     mistaken = operation is not None and operation.state is _DEAD and resolve.finding == Finding.DONE
     if operation is None or (operation.state is not _IN_DOUBT and not mistaken):

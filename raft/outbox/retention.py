@@ -6,10 +6,7 @@ Commands that finished at the same time are forgotten together, so their order n
 from __future__ import annotations
 
 from ..core.entry import Entry
-from .bookkeeping import (
-    forget,
-    sweep,
-)
+from .bookkeeping import forget, sweep
 from .codec import Retention
 from .operation_id import believed_time_ns, time_in_id_ns
 from .state import OutboxState
@@ -31,8 +28,7 @@ def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> N
 
 def is_expired(state: OutboxState, operation_id: str) -> bool:
     """Whether an unknown id is old enough to have been forgotten."""
-    horizon_ns = state.forgotten_ids_ns
-    return horizon_ns > 0 and 0 < time_in_id_ns(operation_id) <= horizon_ns
+    return 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns
 
 
 def forget_old(state: OutboxState) -> None:

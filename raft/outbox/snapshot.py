@@ -164,9 +164,6 @@ def _load_operations(state: OutboxState, chunk: bytes) -> None:
         terms += operation_terms(operation)
         if operation.operation_id in state.operations or operation.index in state.by_index:
             raise _corrupt(f"operation {operation.operation_id!r} at index {operation.index} appears twice")
-        state.operations[operation.operation_id] = operation
-        state.by_index[operation.index] = operation
-        state.in_order.append(operation)
         state.place_operation(operation)
     state.terms = sum_of(state.terms + terms)
 
@@ -177,12 +174,8 @@ def _arrange(state: OutboxState) -> None:
         if any(operation.place != index for index, operation in pending.items()):
             in_places = sorted(pending.values(), key=lambda operation: operation.place)
             state.pending[resource] = {operation.index: operation for operation in in_places}
-    state.ended.extend(
-        sorted(
-            [operation for operation in state.in_order if operation.state in FINAL],
-            key=lambda operation: operation.finished_ns,
-        )
-    )
+    final = [operation for operation in state.in_order if operation.state in FINAL]
+    state.ended.extend(sorted(final, key=lambda operation: operation.finished_ns))
 
 
 def _check_tail(state: OutboxState, chunk: bytes, digest: bytes, operations: int, stream: Iterator[bytes]) -> None:

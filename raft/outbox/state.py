@@ -73,7 +73,10 @@ class OutboxState:
         return min(firsts) - 1 if firsts else self.last_applied
 
     def place_operation(self, operation: Operation) -> None:
-        """Add an operation to the counts and to the table for its state."""
+        """Add an operation to all tables and counts."""
+        self.operations[operation.operation_id] = operation
+        self.by_index[operation.index] = operation
+        self.in_order.append(operation)
         resource, state = operation.resource, operation.state
         counts = self.counts.get(resource)
         if counts is None:

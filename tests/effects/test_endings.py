@@ -145,8 +145,8 @@ def test_a_malformed_fence_is_an_error_of_the_resource():
         for node in world.up():
             node.resource.claim = node.resource.fence = malformed
         leader = world.leader()
-        assert "gave True" in world.reply(leader, "resource.fences")["resources"]["ledger"]["error"]
-        assert "gave True" in leader.effects.status()["ledger"]["last_error"]
+        assert "returned True" in world.reply(leader, "resource.fences")["resources"]["ledger"]["error"]
+        assert "returned True" in leader.effects.status()["ledger"]["last_error"]
 
 
 def test_a_deposed_leader_revokes_its_token_at_the_resource():

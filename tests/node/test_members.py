@@ -372,7 +372,7 @@ def test_a_promotion_whose_leader_is_lost_says_that_the_node_is_a_learner_now() 
         world.until(lambda: world.heard(request))
         error = world.connection.errors[request]
         assert (error.code, error.outcome) == ("NOT_CAUGHT_UP", Outcome.RETRY)
-        assert "this node does not lead any more" in error.message
+        assert "this node is no longer the leader" in error.message
         assert error.next_step == "fencepost member promote n4"
 
 

@@ -235,7 +235,7 @@ def test_a_read_asked_within_another_ones_answer_is_one_of_its_own() -> None:
     ("change", "heard"),
     [
         (RoleChange(Role.FOLLOWER, 4, "n2", ""), "done n2 4"),
-        (RoleChange(Role.LEADER, 4, "n1", ""), "ended nobody else was elected"),
+        (RoleChange(Role.LEADER, 4, "n1", ""), "ended no other node was elected"),
         (RoleChange(Role.PRE_CANDIDATE, 4, "", ""), ""),
     ],
 )

@@ -77,7 +77,13 @@ class BackupCalls:
 
     def next(self, parameters: dict[str, Any], reply: Reply) -> None:
         """``session``, ``sequence`` (0, 1, 2, …): a part, and whether it is the last."""
-        name, session = self._find(parameters)
+        name = str(parameters.get("session") or "")
+        session = self._sessions.get(name)
+        if session is None:
+            raise NotFound(
+                f"no session {name!r}: it has expired, or the node has restarted",
+                next_step="start the snapshot again",
+            )
         sequence = parameters.get("sequence")
         if session.part is not None and session.part["sequence"] == sequence:
             self._renew(name, session)
@@ -137,16 +143,6 @@ class BackupCalls:
         if name in self._sessions:
             self._renew(name, session)
         reply(part, None)
-
-    def _find(self, parameters: dict[str, Any]) -> tuple[str, _Session]:
-        name = str(parameters.get("session") or "")
-        session = self._sessions.get(name)
-        if session is None:
-            raise NotFound(
-                f"no session {name!r}: it has expired, or the node has restarted",
-                next_step="start the snapshot again",
-            )
-        return name, session
 
     def _renew(self, name: str, session: _Session) -> None:
         """Restart the session's idle timer."""

@@ -39,10 +39,10 @@ class NodeQueries:
     resources: Callable[[], dict[str, dict[str, Any]]]
     waiting_reason: Callable[[Operation], str]
     leader_address: Callable[[str], str]
-    addresses: Callable[[], Mapping[str, str]] = dict
+    addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
-    disk: Callable[[], dict[str, Any]] = dict
-    happened: Callable[[int], list[dict[str, Any]]] = lambda number: []
+    disk: Callable[[], dict[str, Any]]
+    happened: Callable[[int], list[dict[str, Any]]]
     """This node's local events after the given number."""
 
     def __post_init__(self) -> None:

@@ -29,11 +29,6 @@ class PreparingMachine(Protocol):
 
 
 @runtime_checkable
-class Discardable(Protocol):
-    def discard(self) -> None: ...
-
-
-@runtime_checkable
 class DigestingMachine(Protocol):
     """A machine whose state is compared between nodes."""
 
@@ -50,7 +45,7 @@ class PreparedState(NamedTuple):
         """Free this state, or the old one that was swapped into it. Call it off the node's loop."""
         while self.by_kind:
             _, state = self.by_kind.popitem()
-            if isinstance(state, Discardable):
+            if hasattr(state, "discard"):
                 state.discard()
 
 

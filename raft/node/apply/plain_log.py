@@ -27,7 +27,7 @@ class PlainLog:
         return _STATE.pack(FORMAT_VERSION, self.entries)
 
     def snapshot(self) -> Iterable[bytes]:
-        return [_STATE.pack(FORMAT_VERSION, self.entries)]
+        return [self.state_digest()]
 
     @staticmethod
     def prepare(chunks: Iterable[bytes]) -> int:
