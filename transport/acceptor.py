@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -35,14 +34,14 @@ class Acceptor:
         make: Callable[[], asyncio.Protocol],
         refusal: Callable[[Busy], bytes],
         log: Any,
-        resolver: Resolver | None,
+        resolver: Resolver | None = None,
     ) -> None:
         self.sockets: list[socket.socket] = []
         self._listen = listen
         self.kind = port_kind
         self._make = make
         self._refusal = refusal
-        self.log = RateLimitedLog(time.monotonic, log=log)
+        self.log = RateLimitedLog(log)
         self._resolver = resolver if resolver is not None else ThreadResolver()
         self._connecting: set[asyncio.Task[None]] = set()
 

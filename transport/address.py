@@ -16,9 +16,11 @@ import ipaddress
 import socket
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
 from typing import Protocol
 
-from ..raft.core.errors import ConfigurationError
+from ..raft.core.errors import ConfigurationError, FencepostError
 
 
 def parse_address(text: str) -> tuple[str, int]:
@@ -72,58 +74,39 @@ class ThreadResolver:
 
     def __init__(self, lookup: Lookup = _lookup) -> None:
         self._lookup = lookup
-        self._running: dict[tuple[str, int], asyncio.Future[list[tuple[str, int]]]] = {}
+        self._lookups: dict[tuple[str, int], Future[list[tuple[str, int]]]] = {}
 
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
-        try:
+        with suppress(ValueError):
             return [(str(ipaddress.ip_address(host)), port)]
-        except ValueError:
-            pass
-        # Joining a look-up of the same name that is under way bounds the threads by the names.
-        future = self._running.get((host, port))
-        if future is None:
-            future = self._start(host, port)
-        # Shielded: one who gives up must not cancel it for the others.
-        return await asyncio.shield(future)
-
-    def _start(self, host: str, port: int) -> asyncio.Future[list[tuple[str, int]]]:
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[list[tuple[str, int]]] = loop.create_future()
-        self._running[host, port] = future
-
-        def finish(found: list[tuple[str, int]], error: OSError | None) -> None:
-            self._running.pop((host, port), None)
-            if future.done():
-                return
-            if error is None:
-                future.set_result(found)
-            else:
-                future.set_exception(error)
-                future.exception()  # Nobody may be waiting any more; that is no error of the program.
-
-        def work() -> None:
-            found: list[tuple[str, int]] = []
-            failure: OSError | None = None
+        # Concurrent lookups of one name share a thread.
+        future = self._lookups.get((host, port))
+        if future is None or future.done():
+            future = Future()
+            future.set_running_or_notify_cancel()  # A caller that times out must not cancel it for the others.
+            name = f"fencepost-resolve-{host}"
             try:
-                found = self._lookup(host, port)
-                if not found:
-                    failure = OSError(f"{host} has no address")
-            except OSError as error:
-                failure = error
-            except (UnicodeError, ValueError) as error:
-                # A label too long for the idna codec, or a NUL in the name.
-                failure = OSError(f"{host!r} is not a host name: {error}")
-            try:
-                loop.call_soon_threadsafe(finish, found, failure)
-            except RuntimeError:
-                return  # The loop was closed meanwhile; there is nobody left to tell.
+                threading.Thread(target=self._work, args=(host, port, future), name=name, daemon=True).start()
+            except RuntimeError as error:
+                raise OSError(f"cannot resolve {host}: {error}") from error
+            self._lookups[host, port] = future
+        if found := await asyncio.wrap_future(future):
+            return found
+        raise OSError(f"{host} has no address")
 
-        threading.Thread(target=work, name=f"fencepost-resolve-{host}", daemon=True).start()
-        return future
+    def _work(self, host: str, port: int, future: Future[list[tuple[str, int]]]) -> None:
+        try:
+            future.set_result(self._lookup(host, port))
+        except OSError as error:
+            future.set_exception(error)
+        except ValueError as error:  # A label too long for IDNA, or a NUL in the name.
+            future.set_exception(OSError(f"{host!r} is not a host name: {error}"))
 
 
 def describe_failure(error: BaseException) -> str:
     """Why a connect failed, in the few words that belong in a line of ``tried``."""
+    if isinstance(error, FencepostError):
+        return error.message
     if isinstance(error, ConnectionRefusedError):
         return "connection refused"
     if isinstance(error, TimeoutError):

@@ -17,24 +17,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ..raft.core import messages
 from ..raft.core.errors import FencepostError, FrameInvalid, Outcome, TransportError, all_errors
-from ..raft.core.messages import (
-    AppendEntries,
-    AppendEntriesResponse,
-    ClockQuery,
-    ClockReading,
-    InstallSnapshot,
-    InstallSnapshotResponse,
-    Message,
-    PreVote,
-    PreVoteResponse,
-    ReadIndex,
-    ReadIndexResponse,
-    RequestVote,
-    RequestVoteResponse,
-    StateDigest,
-    TimeoutNow,
-)
+from ..raft.core.messages import InstallSnapshot, Message
 from ..raft.ports import Answer, ProposeRequest, SubmitRequest
 from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
@@ -158,20 +143,20 @@ _ENCODER = msgspec.msgpack.Encoder()
 _encode = _ENCODER.encode
 
 _MESSAGE_TYPES: dict[type[Any], FrameType] = {
-    PreVote: FrameType.PRE_VOTE,
-    PreVoteResponse: FrameType.PRE_VOTE_RESPONSE,
-    RequestVote: FrameType.REQUEST_VOTE,
-    RequestVoteResponse: FrameType.REQUEST_VOTE_RESPONSE,
-    AppendEntries: FrameType.APPEND_ENTRIES,
-    AppendEntriesResponse: FrameType.APPEND_ENTRIES_RESPONSE,
-    InstallSnapshot: FrameType.INSTALL_SNAPSHOT,
-    InstallSnapshotResponse: FrameType.INSTALL_SNAPSHOT_RESPONSE,
-    TimeoutNow: FrameType.TIMEOUT_NOW,
-    ReadIndex: FrameType.READ_INDEX,
-    ReadIndexResponse: FrameType.READ_INDEX_RESPONSE,
-    StateDigest: FrameType.STATE_DIGEST,
-    ClockQuery: FrameType.CLOCK_QUERY,
-    ClockReading: FrameType.CLOCK_READING,
+    messages.PreVote: FrameType.PRE_VOTE,
+    messages.PreVoteResponse: FrameType.PRE_VOTE_RESPONSE,
+    messages.RequestVote: FrameType.REQUEST_VOTE,
+    messages.RequestVoteResponse: FrameType.REQUEST_VOTE_RESPONSE,
+    messages.AppendEntries: FrameType.APPEND_ENTRIES,
+    messages.AppendEntriesResponse: FrameType.APPEND_ENTRIES_RESPONSE,
+    messages.InstallSnapshot: FrameType.INSTALL_SNAPSHOT,
+    messages.InstallSnapshotResponse: FrameType.INSTALL_SNAPSHOT_RESPONSE,
+    messages.TimeoutNow: FrameType.TIMEOUT_NOW,
+    messages.ReadIndex: FrameType.READ_INDEX,
+    messages.ReadIndexResponse: FrameType.READ_INDEX_RESPONSE,
+    messages.StateDigest: FrameType.STATE_DIGEST,
+    messages.ClockQuery: FrameType.CLOCK_QUERY,
+    messages.ClockReading: FrameType.CLOCK_READING,
 }
 
 _BODIES: dict[int, Any] = {

@@ -53,8 +53,6 @@ class FramedConnection(asyncio.Protocol):
         self._stuck_sweeps = 0
         self._stuck_at = 0
 
-    # -- what subclasses say ------------------------------------------------------------------------
-
     def opened(self) -> None:
         """The connection is open; nothing has been sent or received."""
 
@@ -74,8 +72,6 @@ class FramedConnection(asyncio.Protocol):
     def drained(self) -> None:
         """What was waiting has gone out, after ``overflowed``."""
 
-    # -- asyncio's side -----------------------------------------------------------------------------
-
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not checked by isinstance: uvloop's transports are none of asyncio's classes.
         self._transport = cast(asyncio.Transport, transport)
@@ -90,20 +86,16 @@ class FramedConnection(asyncio.Protocol):
         for frame_type, body in decoder.feed(data):
             try:
                 value: Any = decode_body(frame_type, body) if frame_type < TRUNCATED else body
+                if frame_type == _PING:
+                    self._pong(value.number)
+                elif frame_type != _PONG:
+                    self.received(frame_type, value)
+                elif value.number in self._probes:
+                    self._probes.pop(value.number)()
+                else:
+                    self.ponged(value.number)
             except FrameInvalid as error:
                 self.invalid(error)
-                return
-            if frame_type == _PING:
-                self._pong(value.number)
-            elif frame_type == _PONG and value.number in self._probes:
-                self._probes.pop(value.number)()
-            elif frame_type == _PONG:
-                self.ponged(value.number)
-            else:
-                try:
-                    self.received(frame_type, value)
-                except FrameInvalid as error:
-                    self.invalid(error)
             if transport.is_closing():
                 return  # What followed in the same read is not wanted any more.
         if decoder.failure is not None:
@@ -132,18 +124,15 @@ class FramedConnection(asyncio.Protocol):
             self.why = str(exc) if exc is not None else "closed by the other end"
         self.closed = True
         self._gathered.clear()
-        self._gathered_bytes = 0
         try:
             self.ended()
         finally:
             if not self.over.done():
                 self.over.set_result(None)
 
-    # -- what subclasses use ------------------------------------------------------------------------
-
-    def shaken_hands(self, limit: int = BODY_BYTES_MAX) -> None:
+    def shaken_hands(self) -> None:
         """The handshake is done: frames may be as large as ``limit`` from now on."""
-        self._decoder.limit = limit
+        self._decoder.limit = BODY_BYTES_MAX
 
     def write(self, frame: bytes) -> None:
         """Send a frame. The first of a loop turn leaves at once, what follows in the same turn leaves
@@ -200,16 +189,10 @@ class FramedConnection(asyncio.Protocol):
 
     def abort(self, why: str) -> None:
         """Close now and forget what was waiting."""
-        if self._transport is None:
-            self.closed = True
-            return
         self.why = self.why or why
         self.closed = True
-        self._gathered.clear()
-        self._gathered_bytes = 0
-        self._transport.abort()
-
-    # -- silence ------------------------------------------------------------------------------------
+        if self._transport is not None:
+            self._transport.abort()
 
     def sweep(self) -> int:
         """Count one interval. Returns for how many intervals in a row nothing was heard.
@@ -219,8 +202,7 @@ class FramedConnection(asyncio.Protocol):
         """
         if self.closed:
             # A closing connection had its interval to flush.
-            if self._transport is not None:
-                self._transport.abort()
+            self.abort(self.why)
             return self.silent_sweeps
         self.silent_sweeps = 0 if self.heard else self.silent_sweeps + 1
         self.heard = False
@@ -246,11 +228,6 @@ class FramedConnection(asyncio.Protocol):
         self._probe_number += 1
         self._probes[self._probe_number] = alive
         self.ping(self._probe_number)
-
-    def still_arriving(self) -> None:
-        """Say that bytes are coming in although no frame is whole: a long frame on a slow link would
-        otherwise look like silence to the end that sends it."""
-        self.write(encode_pong(0))
 
     def remote_address(self) -> str:
         return self._address("peername")

@@ -11,13 +11,12 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple, cast
 from urllib.parse import unquote
 
 from ..raft.core.errors import Busy
 from ..raft.logs import get_logger
 from .acceptor import Acceptor
-from .address import Resolver
 from .http_problem import HttpAnswer, problem, problem_of
 
 HEAD_BYTES_MAX = 16 << 10
@@ -34,7 +33,8 @@ LINGER_S = 2.0
 
 _REQUEST_LINE = re.compile(rb"([A-Z]{1,20}) (/[!\"$-~]{0,8000}) HTTP/1\.([01])")
 """Without #: a fragment is never sent, and who passes it on may cut the path there."""
-_HEADER = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}):[ \t]*([\t\x20-\x7e\x80-\xff]*?)[ \t]*")
+_HEADER = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}):([\t\x20-\x7e\x80-\xff]*)")
+"""Whitespace is stripped afterwards: matching it here would backtrack in cubic time."""
 _ONCE = frozenset({"host", "content-length", "content-type", "authorization", "idempotency-key"})
 """Headers that a request may have once only, because duplicates would be ambiguous."""
 _PHRASES = {
@@ -73,7 +73,6 @@ class Malformed(Exception):
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
         self.status = status
-        self.why = why
 
 
 class _Head(NamedTuple):
@@ -101,7 +100,7 @@ def read_head(head: bytes, body_bytes_max: int) -> _Head:
         if name in seen and (name in _ONCE or name.startswith("x-fencepost-")):
             raise Malformed(400, f"the header {name} appears twice")
         seen.add(name)
-        headers.append((name, header[2].decode("latin-1")))
+        headers.append((name, header[2].strip().decode("latin-1")))
     values = dict(headers)
     if found[3] == b"1" and "host" not in values:
         raise Malformed(400, "HTTP/1.1 requires a Host header")
@@ -157,8 +156,6 @@ class _Connection(asyncio.Protocol):
         self._ending = False
         self.over: asyncio.Future[None] = self._loop.create_future()
 
-    # -- from the socket ------------------------------------------------------------------------------
-
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not checked by isinstance: uvloop's transports do not derive from asyncio's classes.
         self._transport = cast(asyncio.Transport, transport)
@@ -188,8 +185,6 @@ class _Connection(asyncio.Protocol):
         if not self.over.done():
             self.over.set_result(None)
 
-    # -- one request ----------------------------------------------------------------------------------
-
     @property
     def idle(self) -> bool:
         """Nothing is being answered."""
@@ -203,7 +198,7 @@ class _Connection(asyncio.Protocol):
         except Malformed as error:
             self._ending = True
             self._buffer.clear()
-            self._write(problem(error.status, "FRAME_INVALID", error.why), keeps=False, body=True, lingers=True)
+            self._write(problem(error.status, "FRAME_INVALID", str(error)), keeps=False, body=True, lingers=True)
             return
         body = bytes(self._buffer[: head.body_bytes])
         del self._buffer[: head.body_bytes]
@@ -262,8 +257,6 @@ class _Connection(asyncio.Protocol):
             transport.close()
             self._arm(REQUEST_TIMEOUT_S)
 
-    # -- its end --------------------------------------------------------------------------------------
-
     def _arm(self, seconds: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -274,7 +267,6 @@ class _Connection(asyncio.Protocol):
         if self._task is not None or transport is None:
             return
         if (self._buffer or self._head is not None) and not self._ending:
-            self._ending = True
             self._write(problem(408, "FRAME_INVALID", "the request did not arrive in time"), keeps=False, body=True)
         else:
             transport.abort()
@@ -296,13 +288,12 @@ class HttpServer(Acceptor):
         *,
         body_bytes_max: int = 0,
         connections_max: int = CONNECTIONS_MAX,
-        resolver: Resolver | None = None,
     ) -> None:
         self.handler = handler
         self.body_bytes_max = body_bytes_max
         self._connections_max = connections_max
         self._connections: dict[_Connection, None] = {}
-        super().__init__(listen, "http", lambda: _Connection(self), _refusal, _LOG, resolver)
+        super().__init__(listen, "http", lambda: _Connection(self), _refusal, _LOG)
 
     @property
     def exposed(self) -> bool:
@@ -317,7 +308,7 @@ class HttpServer(Acceptor):
             connection.abort()
         await self._wait_closed([connection.over for connection in connections])
 
-    def entered(self, connection: Any) -> None:
+    def entered(self, connection: _Connection) -> None:
         if len(self._connections) >= self._connections_max:
             # An idle one goes first: whoever keeps sockets open must not keep a probe out.
             victim = next((each for each in self._connections if each.idle), connection)
@@ -328,5 +319,5 @@ class HttpServer(Acceptor):
                 return
         self._connections[connection] = None
 
-    def left(self, connection: Any) -> None:
+    def left(self, connection: _Connection) -> None:
         self._connections.pop(connection, None)

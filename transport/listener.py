@@ -13,14 +13,8 @@ from typing import Any
 
 from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
-from .address import Resolver, dialable
-from .codec import (
-    FrameType,
-    Hello,
-    encode_answers,
-    encode_reply,
-    encode_reply_error,
-)
+from .address import dialable
+from .codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
 from .framing import BODY_BYTES_MAX, TRUNCATED
 from .handshake import LocalNode, check_client_hello, welcome_to_client
 from .oversized import HEAD_BYTES, split_oversized
@@ -42,7 +36,6 @@ SILENT_SWEEPS = 600
 _SUBMIT = int(FrameType.SUBMIT)
 _PROPOSE = int(FrameType.PROPOSE)
 _CALL = int(FrameType.CALL)
-_HELLO = int(FrameType.HELLO)
 
 
 class ClientConnection(AcceptedConnection):
@@ -58,15 +51,13 @@ class ClientConnection(AcceptedConnection):
         self._stalled_sweeps = 0
         self._unread_bytes = 0
 
-    # -- from the client ----------------------------------------------------------------------------
-
     def opened(self) -> None:
         self.limit_writes(self._listener.unread_bytes_max)
         super().opened()
 
     def received(self, frame_type: int, body: Any) -> None:
         if not self.known:
-            if frame_type != _HELLO:
+            if frame_type != FrameType.HELLO:
                 raise FrameInvalid(f"a {FrameType(frame_type).name} frame before the handshake")
             self._greet(body)
         elif frame_type == _SUBMIT:
@@ -88,7 +79,7 @@ class ClientConnection(AcceptedConnection):
         if frame_type == _CALL:
             self.reply_error(request_id, error)
             return
-        self._write_answers([Answer(request_id, AnswerStatus.REFUSED, 0, 0, False, "", b"", error.code, error.message)])
+        self._write_answers([_error_answer(request_id, AnswerStatus.REFUSED, error.code, error.message)])
         if others:
             self.received(frame_type, others)
 
@@ -104,15 +95,8 @@ class ClientConnection(AcceptedConnection):
         self._unanswered = unanswered
         if unanswered <= self._listener.unanswered_max:
             return True
-        self.answer(
-            [
-                Answer(
-                    request.request_id, AnswerStatus.RETRY, 0, 0, False, "", b"", "BUSY",
-                    f"{unanswered} requests of this connection wait for an answer",
-                )
-                for request in requests
-            ]
-        )  # fmt: skip
+        detail = f"{unanswered} requests of this connection wait for an answer"
+        self.answer([_error_answer(each.request_id, AnswerStatus.RETRY, "BUSY", detail) for each in requests])
         return False
 
     def overflowed(self) -> None:
@@ -146,8 +130,6 @@ class ClientConnection(AcceptedConnection):
         if self.known:
             self._handler.closed(self)
 
-    # -- from the node ------------------------------------------------------------------------------
-
     def answer(self, answers: list[Answer]) -> None:
         """Send these answers, in one frame unless they are large. Dropped when the connection has closed."""
         if self.closed or not answers:
@@ -178,8 +160,7 @@ class ClientConnection(AcceptedConnection):
         except Exception as error:
             # Not REFUSED, which would tell the client that nothing was executed.
             detail = f"{self._unsendable(error)} (log index {answer.index})"
-            unknown = Answer(answer.request_id, AnswerStatus.UNKNOWN, 0, 0, False, "", b"", "OUTCOME_UNKNOWN", detail)
-            return encode_answers([unknown])
+            return encode_answers([_error_answer(answer.request_id, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)])
 
     def reply(self, request_id: int, body: Any) -> None:
         """Answer a call with ``body``, which is made of JSON values and bytes."""
@@ -207,6 +188,10 @@ class ClientConnection(AcceptedConnection):
         return reason
 
 
+def _error_answer(request_id: int, status: AnswerStatus, code: str, detail: str) -> Answer:
+    return Answer(request_id, status, 0, 0, False, "", b"", code, detail)
+
+
 def _within_limit(frame: bytes) -> bytes:
     if len(frame) > BODY_BYTES_MAX:
         raise ValueError(f"it has {len(frame)} bytes; the limit is {BODY_BYTES_MAX}")
@@ -231,7 +216,6 @@ class ClientListener(Port):
         handler: RequestHandler,
         node: LocalNode,
         *,
-        resolver: Resolver | None = None,
         connections_max: int = CONNECTIONS_MAX,
         unanswered_max: int = UNANSWERED_MAX,
         unread_bytes_max: int = UNREAD_BYTES_MAX,
@@ -253,5 +237,4 @@ class ClientListener(Port):
             handshake_sweeps=handshake_sweeps,
             silent_sweeps=silent_sweeps,
             log=log,
-            resolver=resolver,
         )

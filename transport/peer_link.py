@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
 from ..raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
@@ -119,7 +120,6 @@ class PeerLink:
         peer: str,
         address: str,
         owner: LinkOwner,
-        *,
         limits: PeerLimits,
         now_ns: Callable[[], int],
         randomness: Randomness,
@@ -142,9 +142,7 @@ class PeerLink:
         self._since_ns = now_ns()
         self._backoff = Backoff(randomness, first_s=limits.backoff_first_s, most_s=limits.backoff_most_s)
         self._hurry = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
-
-    # -- sending ------------------------------------------------------------------------------------
+        self.task = asyncio.create_task(self.run(), name=f"fencepost-peer-{peer}")
 
     def send(self, frame: bytes, *, heartbeat: bool) -> None:
         connection = self.connection
@@ -172,20 +170,11 @@ class PeerLink:
             # A ping behind megabytes that do not leave would only be one more thing that waits.
             connection.lanes.ping()
 
-    # -- connecting ---------------------------------------------------------------------------------
-
-    def start(self) -> asyncio.Task[None]:
-        """Begin to dial. The task is the caller's to watch; ``stop`` or a cancellation ends it."""
-        task = asyncio.get_running_loop().create_task(self.run(), name=f"fencepost-peer-{self.peer}")
-        self._task = task
-        return task
-
     def stop(self, why: str) -> DialledConnection | None:
         """End the task. What was written still goes out: the connection, if there is one, is closing and
         the caller's to sweep."""
         connection, self.connection = self.connection, None
-        if self._task is not None:
-            self._task.cancel()
+        self.task.cancel()
         if connection is not None:
             self.dropped += connection.lanes.clear()
             connection.finish(why)
@@ -213,18 +202,16 @@ class PeerLink:
                         self.address, lambda: DialledConnection(self), self._resolver, self.limits.connect_timeout_s
                     )
                     self._connected(connection)
-                except (OSError, TimeoutError, FencepostError) as error:
+                except (OSError, FencepostError) as error:
                     self._failed(error)
                 else:
                     self._backoff.reset()
                     # Shielded: whoever else waits for the end must not lose it with this task.
                     await asyncio.shield(connection.over)
                     self._hurry.clear()
-                try:
+                with suppress(TimeoutError):
                     async with asyncio.timeout(self._backoff.next_s()):
                         await self._hurry.wait()
-                except TimeoutError:
-                    pass  # The back-off is over.
         finally:
             if self.connection is not None:
                 self.connection.abort("this node is closing")
@@ -238,7 +225,7 @@ class PeerLink:
         _log.info("peer_connected", peer=self.peer, address=self.address)
 
     def _failed(self, error: BaseException) -> None:
-        text = error.message if isinstance(error, FencepostError) else describe_failure(error)
+        text = describe_failure(error)
         if text != self.last_error:
             # Said once, not at every try of a peer that stays away.
             next_step = error.next_step if isinstance(error, FencepostError) else ""

@@ -9,29 +9,20 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from ..raft.core.errors import FrameInvalid
-from ..raft.ports import PeerHandler
 from .codec import MESSAGE_TYPES, FrameType, Hello
-from .handshake import LocalNode, welcome_to_peer
+from .handshake import welcome_to_peer
 from .outgoing import OutgoingLanes
-from .peer_link import PeerLimits
+from .peer_link import LinkOwner, PeerLimits
 from .server import AcceptedConnection, Port
 
-_HELLO = int(FrameType.HELLO)
 
-
-class ArrivalOwner(Protocol):
-    node: LocalNode
-    handler: PeerHandler
-
+class ArrivalOwner(LinkOwner, Protocol):
     def greeted(self, hello: Hello) -> None:
         """Check a peer that dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
 
     def arrived(self, connection: PeerConnection) -> None: ...
 
     def departed(self, connection: PeerConnection) -> None: ...
-
-    def link_broke(self, peer: str) -> None:
-        """What was sent to the peer may be lost."""
 
 
 class PeerConnection(AcceptedConnection):
@@ -53,7 +44,7 @@ class PeerConnection(AcceptedConnection):
     def received(self, frame_type: int, body: Any) -> None:
         if self.known and frame_type in MESSAGE_TYPES:
             self._receive(self.peer, body)
-        elif not self.known and frame_type == _HELLO:
+        elif not self.known and frame_type == FrameType.HELLO:
             self._greet(body)
         else:
             raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place on the peer port")
@@ -67,8 +58,6 @@ class PeerConnection(AcceptedConnection):
         self.takes_digests = hello.state_digests
         self.takes_clocks = hello.clocks
         self._owner.arrived(self)
-
-    # -- the way back -------------------------------------------------------------------------------
 
     def send(self, frame: bytes, *, heartbeat: bool) -> None:
         """Send to the peer on the connection that it dialled."""
@@ -95,8 +84,6 @@ class PeerConnection(AcceptedConnection):
     def drained(self) -> None:
         if self._lanes is not None:
             self._lanes.drained()
-
-    # -- ends ---------------------------------------------------------------------------------------
 
     def ended(self) -> None:
         super().ended()

@@ -63,7 +63,7 @@ class PeerTransport:
         self.handler = handler
         self._acquaintances = Acquaintances(node, known_instances or {}, remember_instance, on_failure)
         self._addresses: dict[str, str] = {}
-        self._name(peers)
+        self._set_addresses(peers)
         self._randomness = randomness if randomness is not None else SystemRandomness()
         self._now = clock.monotonic_ns if clock is not None else time.monotonic_ns
         self._resolver = resolver if resolver is not None else ThreadResolver()
@@ -92,8 +92,6 @@ class PeerTransport:
         self._encoded: Message | None = None
         self._frame = b""
         self._heartbeat = False
-
-    # -- the port -----------------------------------------------------------------------------------
 
     def send(self, to: str, message: Message) -> None:
         """Queue a message for a peer. Never blocks; drops when there is no link or no room.
@@ -129,8 +127,6 @@ class PeerTransport:
             self._heartbeat = type(message) is AppendEntries and not message.entries
         path.send(self._frame, heartbeat=self._heartbeat)
 
-    # -- life ---------------------------------------------------------------------------------------
-
     async def start(self) -> None:
         """Listen, and begin to dial. Does not wait for any peer.
 
@@ -142,19 +138,10 @@ class PeerTransport:
         self._sweep()
 
     def _dial(self, peer: str, address: str) -> PeerLink:
-        link = PeerLink(
-            peer,
-            address,
-            self,
-            limits=self._limits,
-            now_ns=self._now,
-            randomness=self._randomness,
-            resolver=self._resolver,
-        )
+        link = PeerLink(peer, address, self, self._limits, self._now, self._randomness, self._resolver)
         self._links[peer] = link
-        task = link.start()
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
+        self._tasks.add(link.task)
+        link.task.add_done_callback(self._task_ended)
         return link
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
@@ -214,8 +201,6 @@ class PeerTransport:
         arrived = self._arrived.get(peer)
         return "" if arrived is None else dialable(arrived.client_address, arrived.remote_address())
 
-    # -- peers that come and go ---------------------------------------------------------------------
-
     def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None:
         """Dial these from now on, and nobody else; ``addresses`` are ``host:port`` by node id.
 
@@ -232,7 +217,7 @@ class PeerTransport:
         if self._closing:
             return
         before = self._addresses
-        self._name(addresses)
+        self._set_addresses(addresses)
         known = self._acquaintances
         if retired is None:
             known.retired = (known.retired | set(before)) - set(self._addresses)
@@ -263,11 +248,9 @@ class PeerTransport:
             self.link_broke(link.peer)
         return link
 
-    def _name(self, addresses: Mapping[str, str]) -> None:
+    def _set_addresses(self, addresses: Mapping[str, str]) -> None:
         self._addresses = {peer: address for peer, address in addresses.items() if peer != self.node.node_id}
         self._acquaintances.peers = self._addresses.keys()
-
-    # -- what links and connections ask -------------------------------------------------------------
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         self._acquaintances.welcomed(peer, welcome)

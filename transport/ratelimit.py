@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import time
 from typing import Any
 
 from ..raft.logs import get_logger
+
+_INTERVAL_S = 10.0
 
 
 class RateLimitedLog:
@@ -14,17 +16,15 @@ class RateLimitedLog:
     A thousand idle or garbage connections must leave one line, not a full disk.
     """
 
-    def __init__(self, now_s: Callable[[], float], *, interval_s: float = 10.0, log: Any = None) -> None:
-        self._now_s = now_s
-        self._interval_s = interval_s
+    def __init__(self, log: Any) -> None:
         self._log = log if log is not None else get_logger("fencepost.transport")
         self._last_s: dict[str, float] = {}
         self._kept_back: dict[str, int] = {}
 
     def warning(self, event: str, **fields: object) -> None:
-        now_s = self._now_s()
+        now_s = time.monotonic()
         last_s = self._last_s.get(event)
-        if last_s is not None and now_s - last_s < self._interval_s:
+        if last_s is not None and now_s - last_s < _INTERVAL_S:
             self._kept_back[event] = self._kept_back.get(event, 0) + 1
             return
         self._last_s[event] = now_s

@@ -9,7 +9,7 @@ from typing import Any
 from ..raft.core.errors import Busy, FencepostError, FrameInvalid
 from .acceptor import Acceptor
 from .address import Resolver
-from .codec import Hello, Welcome, encode_refuse, encode_welcome
+from .codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 from .connection import FramedConnection
 
 
@@ -68,7 +68,7 @@ class Port(Acceptor):
         handshake_sweeps: int,
         silent_sweeps: int,
         log: Any,
-        resolver: Resolver | None,
+        resolver: Resolver | None = None,
     ) -> None:
         super().__init__(listen, kind, make, encode_refuse, log, resolver)
         self._most = most
@@ -135,4 +135,5 @@ class Port(Acceptor):
             if connection.sweep() > self._silent_sweeps:
                 connection.abort("silent for too long")
             elif heard and connection.known and connection.in_mid_frame:
-                connection.still_arriving()
+                # Otherwise the sender of a long frame on a slow link would hear nothing and disconnect.
+                connection.write(encode_pong(0))

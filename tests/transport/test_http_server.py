@@ -256,3 +256,9 @@ async def test_a_planted_fault_is_seen(
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
         async with asyncio.timeout(10):
             await test(**more)
+
+
+async def test_a_malformed_header_of_spaces_does_not_hang_the_server() -> None:
+    async with serving() as server:
+        told, _ = await send(server, b"GET / HTTP/1.1\r\nHost:" + b" " * 16_000 + b"\0\r\n\r\n")
+    assert told.status == 400

@@ -15,7 +15,7 @@ from ...raft.ports import Answer, Clock, Randomness, Wait
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
 from .bulk import submit_window
-from .calls import call_any, call_each, call_leader, call_one
+from .calls import Call, call_each
 from .engine import Engine
 from .link import ClientOptions
 from .loops import Engines
@@ -103,13 +103,8 @@ class Client:
         if type(command.operation_id) is not str or type(command.payload) is not bytes:
             command = _converted(command)
         check_command(command)
-        return self._engines.current().start(
-            wait=int(wait),
-            data=encode(command),
-            operation_id=command.operation_id,
-            proposal=False,
-            timeout_s=self._timeout_s if timeout_s is None else timeout_s,
-        )
+        limit_s = self._timeout_s if timeout_s is None else timeout_s
+        return self._engines.current().start(int(wait), encode(command), command.operation_id, limit_s)
 
     def submit_many(
         self,
@@ -133,14 +128,8 @@ class Client:
         definite "not executed"; else :class:`OutcomeUnknown` comes at once.
         Raises :class:`CommandInvalid`, before anything is sent, for more than 1 MiB.
         """
-        data = checked_proposal(data)
-        return await self._engines.current().start(
-            wait=int(Wait.DONE),
-            data=data,
-            operation_id="",
-            proposal=True,
-            timeout_s=self._timeout_s if timeout_s is None else timeout_s,
-        )
+        limit_s = self._timeout_s if timeout_s is None else timeout_s
+        return await self._engines.current().start(int(Wait.DONE), _checked_proposal(data), "", limit_s)
 
     async def cancel(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None
@@ -178,8 +167,9 @@ class Client:
     async def _operator_request(self, what: str, parameters: dict[str, Any], timeout_s: float | None) -> dict[str, Any]:
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         asked = {**parameters, "timeout_s": limit_s}
-        body = await self.call(f"command.{what}", asked, leader=True, timeout_s=limit_s, idempotent=what == "cancel")
-        assert isinstance(body, dict)
+        engine = self._engines.current()
+        call = Call(engine, f"command.{what}", asked, limit_s, idempotent=what == "cancel", writes=True)
+        body: dict[str, Any] = await call.to_leader()
         return body
 
     async def call(
@@ -199,12 +189,10 @@ class Client:
         :class:`OutcomeUnknown`.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        engine = self._engines.current()
+        call = Call(self._engines.current(), method, parameters, limit_s, idempotent, writes=not idempotent)
         if endpoint is not None:
-            return await call_one(engine, endpoint, method, parameters, limit_s, idempotent)
-        if leader:
-            return await call_leader(engine, method, parameters, limit_s, idempotent)
-        return await call_any(engine, method, parameters, limit_s, idempotent)
+            return await call.to_one(endpoint)
+        return await (call.to_leader() if leader else call.to_any())
 
     async def call_all(
         self, method: str, parameters: dict[str, Any], *, timeout_s: float | None = None, discover: bool = False
@@ -226,16 +214,17 @@ def id_text(operation_id: object) -> str:
     return str.__str__(operation_id)  # The plain value of a subclass, such as an enum member.
 
 
-def checked_proposal(data: object) -> bytes:
+def _checked_proposal(data: object) -> bytes:
     """Raises :class:`CommandInvalid` for data that would spoil the frame it shares with other requests."""
     if not isinstance(data, bytes | bytearray | memoryview):
         raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")
+    data = bytes(data)  # The length of a memoryview counts items, not bytes.
     if len(data) > PAYLOAD_BYTES_MAX:
         raise CommandInvalid(
             f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
             next_step="store the bulk elsewhere and propose a reference to it",
         )
-    return bytes(data)
+    return data
 
 
 def _converted(command: Command) -> Command:

@@ -14,115 +14,75 @@ Start = Callable[[Command], "asyncio.Future[Answer]"]
 
 
 class _Window:
-    """What is under way and what has ended."""
-
     def __init__(self, start: Start, size: int) -> None:
         self._start = start
         self._size = max(1, size)
-        self.under_way: dict[asyncio.Future[Answer], Command] = {}
-        self.ended: deque[tuple[Command, Answer | FencepostError]] = deque()
+        # A request keeps its slot until its result is read, so a slow reader slows the source.
+        self.pending: dict[asyncio.Future[Answer], Command] = {}
+        self.ended: deque[asyncio.Future[Answer]] = deque()
         self.exhausted = False
-        self.source_error: BaseException | None = None
+        self.source_error: Exception | None = None
         self.changed = asyncio.Event()
+        self.room = asyncio.Event()
 
-    @property
-    def full(self) -> bool:
-        # What has ended and was not taken yet counts too: a slow reader holds back the source.
-        return len(self.under_way) + len(self.ended) >= self._size
+    def fill(self, source: Iterator[Command]) -> None:
+        try:
+            while len(self.pending) < self._size and not self.exhausted:
+                self._add(next(source))
+        except Exception as error:
+            self.source_error = None if isinstance(error, StopIteration) else error
+            self.exhausted = True
 
-    def add(self, command: Command) -> None:
+    async def feed(self, source: AsyncIterable[Command]) -> None:
+        try:
+            async for command in source:
+                while len(self.pending) >= self._size:
+                    self.room.clear()
+                    await self.room.wait()
+                self._add(command)
+        except Exception as error:
+            self.source_error = error
+        finally:
+            self.exhausted = True
+            self.changed.set()
+
+    def _add(self, command: Command) -> None:
         try:
             future = self._start(command)
         except FencepostError as error:
-            self._end(command, error)
-            return
-        self.under_way[future] = command
+            future = asyncio.Future()
+            future.set_exception(error)
+        self.pending[future] = command
         future.add_done_callback(self._done)
 
     def _done(self, future: asyncio.Future[Answer]) -> None:
-        command = self.under_way.pop(future, None)
-        if command is None or future.cancelled():
-            return
-        error = future.exception()
-        if error is None:
-            self._end(command, future.result())
-        elif isinstance(error, FencepostError):
-            self._end(command, error)
-        else:
-            self.source_error = error
-            self.changed.set()
-
-    def _end(self, command: Command, result: Answer | FencepostError) -> None:
-        self.ended.append((command, result))
+        self.ended.append(future)
         self.changed.set()
-
-    def abandon(self) -> None:
-        under_way, self.under_way = self.under_way, {}
-        for future in under_way:
-            future.cancel()
 
 
 async def submit_window(
     start: Start, commands: Iterable[Command] | AsyncIterable[Command], *, window: int
 ) -> AsyncIterator[tuple[Command, Answer | FencepostError]]:
-    """Yield (command, answer or error) as each ends; an error of the source is raised when the
-    commands before it have ended."""
+    """Yield results in completion order. An exception from ``commands`` is raised after all earlier results."""
     state = _Window(start, window)
-    feeder: asyncio.Task[None] | None = None
-    source = iter(commands) if isinstance(commands, Iterable) else None
-    room = asyncio.Event()
-    if source is None:
-        assert isinstance(commands, AsyncIterable)
-        feeder = asyncio.get_running_loop().create_task(_feed(commands, state, room), name="fencepost-submit-many")
+    source = iter(commands) if isinstance(commands, Iterable) else asyncio.create_task(state.feed(commands))
     try:
-        while True:
-            if source is not None:
-                _fill(source, state)
-            while state.ended:
-                yield state.ended.popleft()
-                room.set()
-            if state.exhausted and not state.under_way:
-                break
-            if not state.full and source is not None and not state.exhausted:
-                continue
-            state.changed.clear()
-            if not state.ended:
+        while state.pending or not state.exhausted:
+            if not isinstance(source, asyncio.Task):
+                state.fill(source)
+            if state.pending or not state.exhausted:
+                state.changed.clear()
                 await state.changed.wait()
+            while state.ended:
+                future = state.ended.popleft()
+                error = future.exception()
+                yield state.pending.pop(future), error if isinstance(error, FencepostError) else future.result()
+                state.room.set()
         if state.source_error is not None:
             raise state.source_error
     finally:
-        if feeder is not None:
-            feeder.cancel()
-            await asyncio.wait({feeder})
-        state.abandon()
-
-
-def _fill(source: Iterator[Command], state: _Window) -> None:
-    while not state.full and not state.exhausted:
-        try:
-            command = next(source)
-        except StopIteration:
-            state.exhausted = True
-            return
-        except Exception as error:
-            # The source is the caller's code: its error is raised after the earlier results.
-            state.source_error = error
-            state.exhausted = True
-            return
-        state.add(command)
-
-
-async def _feed(commands: AsyncIterable[Command], state: _Window, room: asyncio.Event) -> None:
-    try:
-        async for command in commands:
-            while state.full:
-                room.clear()
-                await room.wait()
-            state.add(command)
-    except asyncio.CancelledError:
-        raise
-    except Exception as error:  # the caller's code, as in _fill
-        state.source_error = error
-    finally:
-        state.exhausted = True
-        state.changed.set()
+        for future in state.pending:
+            future.cancel()
+        if isinstance(source, asyncio.Task):
+            source.cancel()
+            await asyncio.wait({source})

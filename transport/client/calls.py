@@ -6,131 +6,115 @@ Seldom and not hot, so they are plain coroutines over the engine's links.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError, FencepostError, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown
 from .engine import Engine
-from .link import ClientLink, Endpoint, LinkLost
+from .link import Endpoint, LinkLost
 from .requests import closed_error, no_endpoint
 from .search import PROBE_PAUSE_S
 
 
-class _NotReached(Exception):
-    """The endpoint has no link and none could be made: the call was certainly not sent."""
+class _NoReply(Exception):
+    """The endpoint did not reply, and it is safe to try another."""
 
 
-async def _link_of(engine: Engine, endpoint: Endpoint) -> ClientLink:
-    if endpoint.link is None and not engine.closed:
-        # Other callers share the attempt, so waiting must not cancel it.
-        await asyncio.wait({engine.search.connect(endpoint)})
-    if engine.closed:
-        raise closed_error()
-    if endpoint.link is None:
-        raise endpoint.refusal or _NotReached
-    return endpoint.link
+@dataclass
+class Call:
+    """One call across all its attempts."""
 
+    engine: Engine
+    method: str
+    parameters: dict[str, Any]
+    timeout_s: float
+    idempotent: bool = True
+    """Whether it may be resent after a lost connection."""
+    writes: bool = False
+    """Whether an unanswered attempt makes the outcome unknown."""
+    _unanswered: bool = False
 
-async def _ask(engine: Engine, endpoint: Endpoint, method: str, parameters: dict[str, Any], idempotent: bool) -> Any:
-    """One call on one endpoint. Raises _NotReached, LinkLost if idempotent, or the node's error."""
-    link = await _link_of(engine, endpoint)
-    future = engine.call_on(link, method, parameters)
-    try:
-        return await future
-    except LinkLost as error:
-        if idempotent:
+    async def to_one(self, address: str) -> Any:
+        endpoint = self.engine.endpoints.at(address)
+        if endpoint is None:
+            raise ConfigurationError(f"{address!r} is not an address", next_step="write it as host:port")
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                return await self._ask(endpoint)
+        except TimeoutError as error:
+            raise self._timed_out([endpoint.line()]) from error
+        except _NoReply as error:
+            raise endpoint.busy or NoEndpoint(
+                f"{address} could not be reached: {endpoint.said}",
+                tried=[endpoint.line()],
+                next_step="start the node, or check the address",
+            ) from error
+
+    async def to_any(self) -> Any:
+        endpoints = self.engine.endpoints
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                for endpoint in endpoints.rotation():
+                    try:
+                        return await self._ask(endpoint)
+                    except (_NoReply, FencepostError) as error:
+                        if not isinstance(error, _NoReply) and error is not endpoint.refusal:
+                            raise
+        except TimeoutError as error:
+            raise self._timed_out(endpoints.tried()) from error
+        raise self._unreachable()
+
+    async def to_leader(self) -> Any:
+        endpoints = self.engine.endpoints
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                while (leader := await self.engine.search.leader()) is not None:
+                    with suppress(_NoReply, NotLeader):
+                        return await self._ask(leader)
+                    await asyncio.sleep(PROBE_PAUSE_S)
+        except TimeoutError as error:
+            message = f"no leader answered {self.method} within {self.timeout_s:g} s"
+            cause = endpoints.overload() or NoLeader(message, tried=endpoints.tried(), next_step="fencepost status")
+            raise self._failure(cause) from error
+        raise self._failure(self._unreachable())
+
+    async def _ask(self, endpoint: Endpoint) -> Any:
+        engine = self.engine
+        # A former member may have been forgotten since this call began. Nothing would close a link to it.
+        if endpoint.link is None and not engine.closed and endpoint in engine.endpoints:
+            # Other callers share the attempt, so waiting must not cancel it.
+            await asyncio.wait({engine.search.connect(endpoint)})
+        if engine.closed:
+            raise self._failure(closed_error())
+        if endpoint.link is None:
+            raise self._failure(endpoint.refusal) if endpoint.refusal else _NoReply
+        try:
+            return await engine.call_on(endpoint.link, self.method, self.parameters)
+        except LinkLost as error:
+            self._unanswered = True
+            raise _NoReply if self.idempotent else self._failure(error) from error
+        except asyncio.CancelledError:
+            self._unanswered = True
+            if self.writes:
+                endpoint.said = f"received {self.method} and did not answer in time"
             raise
-        raise OutcomeUnknown(
-            f"{method} may have been executed: {error.message}",
-            tried=[endpoint.line()],
-            next_step="fencepost status",
-        ) from error
-    except asyncio.CancelledError:
-        if not idempotent and not engine.closed:
-            endpoint.said = f"received {method} and did not answer in time"
-        raise
 
+    def _failure(self, cause: FencepostError) -> FencepostError:
+        if not (self.writes and self._unanswered):
+            return cause
+        message = f"{self.method} may have been executed: {cause.message}"
+        return OutcomeUnknown(message, tried=cause.tried or self.engine.endpoints.tried(), next_step="fencepost status")
 
-def _out_of_time(method: str, timeout_s: float, tried: Sequence[str], idempotent: bool) -> FencepostError:
-    if idempotent:
-        return NoEndpoint(
-            f"no endpoint answered {method} within {timeout_s:g} s",
-            tried=tried,
-            next_step="fencepost status, or allow more time",
-        )
-    return OutcomeUnknown(
-        f"{method} may have been executed: no answer within {timeout_s:g} s",
-        tried=tried,
-        next_step="fencepost status",
-    )
+    def _timed_out(self, tried: list[str]) -> FencepostError:
+        message = f"no endpoint answered {self.method} within {self.timeout_s:g} s"
+        return self._failure(NoEndpoint(message, tried=tried, next_step="fencepost status, or allow more time"))
 
-
-async def call_one(
-    engine: Engine, address: str, method: str, parameters: dict[str, Any], timeout_s: float, idempotent: bool
-) -> Any:
-    endpoint = engine.endpoints.at(address)
-    if endpoint is None:
-        raise ConfigurationError(f"{address!r} is not an address", next_step="write it as host:port")
-    try:
-        async with asyncio.timeout(timeout_s):
-            return await _ask(engine, endpoint, method, parameters, idempotent)
-    except TimeoutError as error:
-        raise _out_of_time(method, timeout_s, [endpoint.line()], idempotent) from error
-    except (_NotReached, LinkLost) as error:
-        raise endpoint.busy or NoEndpoint(
-            f"{address} could not be reached: {endpoint.said}",
-            tried=[endpoint.line()],
-            next_step="start the node, or check the address",
-        ) from error
-
-
-def _unreachable(engine: Engine, method: str) -> FencepostError:
-    if engine.closed:
-        return closed_error()
-    for endpoint in engine.endpoints:
-        if (refusal := endpoint.refusal) is not None:
-            return type(refusal)(refusal.message, tried=engine.endpoints.tried(), next_step=refusal.next_step)
-    return no_endpoint(f"for {method}", engine.endpoints, consequence="")
-
-
-async def call_any(engine: Engine, method: str, parameters: dict[str, Any], timeout_s: float, idempotent: bool) -> Any:
-    try:
-        async with asyncio.timeout(timeout_s):
-            for endpoint in engine.endpoints.rotation():
-                try:
-                    return await _ask(engine, endpoint, method, parameters, idempotent)
-                except (_NotReached, LinkLost):
-                    continue
-                except FencepostError as error:
-                    if error is not endpoint.refusal:
-                        raise
-    except TimeoutError as error:
-        raise _out_of_time(method, timeout_s, engine.endpoints.tried(), idempotent) from error
-    raise _unreachable(engine, method)
-
-
-async def call_leader(
-    engine: Engine, method: str, parameters: dict[str, Any], timeout_s: float, idempotent: bool
-) -> Any:
-    sent = False
-    try:
-        async with asyncio.timeout(timeout_s):
-            while (leader := await engine.search.leader()) is not None:
-                sent = True
-                try:
-                    return await _ask(engine, leader, method, parameters, idempotent)
-                except (_NotReached, LinkLost, NotLeader):
-                    sent = False  # Or it was refused, which is as certain.
-                await asyncio.sleep(PROBE_PAUSE_S)
-    except TimeoutError as error:
-        if sent and not idempotent:
-            raise _out_of_time(method, timeout_s, engine.endpoints.tried(), idempotent) from error
-        raise engine.endpoints.overload() or NoLeader(
-            f"no leader answered {method} within {timeout_s:g} s",
-            tried=engine.endpoints.tried(),
-            next_step="fencepost status",
-        ) from error
-    raise _unreachable(engine, method)
+    def _unreachable(self) -> FencepostError:
+        if self.engine.closed:
+            return closed_error()
+        endpoints = self.engine.endpoints
+        return endpoints.refusal() or no_endpoint(f"for {self.method}", endpoints, consequence="")
 
 
 async def call_each(
@@ -143,7 +127,7 @@ async def call_each(
     async def ask(endpoints: list[Endpoint], name: str, within_s: float) -> dict[Endpoint, Any]:
         async def one(endpoint: Endpoint) -> Any:
             try:
-                return await call_one(engine, endpoint.address, name, parameters, within_s, True)
+                return await Call(engine, name, parameters, within_s).to_one(endpoint.address)
             except FencepostError as error:
                 return error
 

@@ -89,10 +89,10 @@ class Endpoints:
     def any_up(self) -> bool:
         return any(endpoint.link is not None for endpoint in self._by_address.values())
 
-    def common_refusal(self) -> HandshakeRefused | None:
-        """A refusal, if every endpoint refused the handshake: waiting will not change that."""
-        refusals = [endpoint.refusal for endpoint in self._by_address.values()]
-        return refusals[0] if all(refusals) else None
+    def refusal(self) -> HandshakeRefused | None:
+        """The error to report if any endpoint refused the handshake."""
+        first = next((each.refusal for each in self if each.refusal), None)
+        return first and type(first)(first.message, tried=self.tried(), next_step=first.next_step)
 
     def tried(self) -> list[str]:
         """One line for each endpoint that was given or tried."""

@@ -22,7 +22,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from ...raft.core.errors import FencepostError, HandshakeRefused
+from ...raft.core.errors import FencepostError
 from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
@@ -38,8 +38,6 @@ BATCH_BYTES_MAX = 2 * 1024 * 1024
 _DONE = int(AnswerStatus.DONE)
 _REFUSED = int(AnswerStatus.REFUSED)
 _UNKNOWN = int(AnswerStatus.UNKNOWN)
-_IN_DOUBT = "in-doubt"
-"""``Answer.state`` of a command whose outcome nobody knows."""
 _S = 1_000_000_000
 
 
@@ -73,11 +71,7 @@ class Engine:
         self.reroutes = other.reroutes
         self._incarnation = other._incarnation
 
-    # -- in -----------------------------------------------------------------------------------------
-
-    def start(
-        self, *, wait: int, data: bytes, operation_id: str, proposal: bool, timeout_s: float
-    ) -> asyncio.Future[Answer]:
+    def start(self, wait: int, data: bytes, operation_id: str, timeout_s: float) -> asyncio.Future[Answer]:
         """Send a request; the future ends with its answer or an error, within the timeout (seconds)."""
         if self.closed:
             raise closed_error()
@@ -87,7 +81,7 @@ class Engine:
         self._last_id = request_id = self._last_id + 1
         deadline_ns = self._now() + int(timeout_s * _S)
         future: asyncio.Future[Answer] = loop.create_future()
-        request = Request(request_id, wait, data, operation_id, proposal, deadline_ns, timeout_s, future)
+        request = Request(request_id, wait, data, operation_id, not operation_id, deadline_ns, timeout_s, future)
         self._table[request_id] = request
         self._waiting.append(request)
         if not self._flush_scheduled:
@@ -96,8 +90,6 @@ class Engine:
         if deadline_ns < self._sweep_alarm.at_ns:
             self._watch(deadline_ns)
         return future
-
-    # -- out ----------------------------------------------------------------------------------------
 
     @property
     def waiting(self) -> bool:
@@ -146,8 +138,6 @@ class Engine:
         if proposals:
             link.write(encode_propose(proposals))
 
-    # -- links --------------------------------------------------------------------------------------
-
     def leader_confirmed(self, link: ClientLink) -> None:
         for request in self._table.values():
             old = request.link
@@ -155,13 +145,10 @@ class Engine:
                 self._maybe_executed(request, f"{old.endpoint.address} received it and no longer leads")
         self._waiting.sort(key=lambda request: request.request_id)
 
-    def refused_by_all(self, refusal: HandshakeRefused) -> None:
+    def refused_by_all(self) -> None:
         for request in list(self._table.values()):
-            if not request.uncertain and request.link is None:
-                self._fail(
-                    request,
-                    type(refusal)(refusal.message, tried=self.endpoints.tried(), next_step=refusal.next_step),
-                )
+            if not request.uncertain and request.link is None and (refusal := self.endpoints.refusal()):
+                self._fail(request, refusal)
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
         """Drop links to older incarnations once we meet a newer one."""
@@ -192,8 +179,6 @@ class Engine:
         else:
             self._waiting.append(request)
 
-    # -- answers ------------------------------------------------------------------------------------
-
     def answered(self, link: ClientLink, answers: list[Answer]) -> None:
         table = self._table
         link.outstanding -= len(answers)
@@ -222,13 +207,11 @@ class Engine:
         if answer.status == _UNKNOWN:
             request.uncertain = True
             request.why = f"{link.endpoint.address} does not know: {answer.detail or answer.code}"
-            if answer.state == _IN_DOUBT:  # Nobody knows, and asking again would not change that.
-                self._fail(request, failure_of(request, self.endpoints.tried()))
-                return
-            # It is deposed or partitioned: asked again, it would join the running
-            # command again and never hear its outcome.
-            self.endpoints.move_on_from(link.endpoint)
-            if request.proposal:
+            in_doubt = answer.state == "in-doubt"  # No node knows, so resending would not help.
+            if not in_doubt:
+                # The node is deposed or partitioned. A resend would wait there again for an outcome it never learns.
+                self.endpoints.move_on_from(link.endpoint)
+            if in_doubt or request.proposal:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
                 return
         elif answer.code == "NOT_LEADER":
@@ -247,16 +230,11 @@ class Engine:
         self._delayed.append((at, request))
         self._wake_alarm.set(at)
 
-    # -- time ---------------------------------------------------------------------------------------
-
     def _wake(self) -> None:
         now = self._now()
-        if self._delayed:
-            later = [(at, request) for at, request in self._delayed if at > now]
-            self._waiting += [request for at, request in self._delayed if at <= now]
-            self._delayed = later
-            if later:
-                self._wake_alarm.set(min(at for at, _ in later))
+        self._waiting += [request for at, request in self._delayed if at <= now]
+        self._delayed = [(at, request) for at, request in self._delayed if at > now]
+        self._wake_alarm.set(min((at for at, _ in self._delayed), default=NEVER))
         self._flush()
 
     def _watch(self, at_ns: int) -> None:
@@ -286,6 +264,8 @@ class Engine:
                 self._fail(request, expiry_of(request, self.endpoints))
             elif request.deadline_ns < next_at:
                 next_at = request.deadline_ns
+        # Without a leader nothing is flushed, so expired requests would accumulate here.
+        self._waiting = [request for request in self._waiting if not request.future.done()]
         if self._table or self.search.owed:
             self._sweep_alarm.set(next_at)
 
@@ -301,16 +281,12 @@ class Engine:
                 if not request.uncertain:
                     self._fail(request, no_endpoint(f"for {self._options.unreachable_after_s:g} s", self.endpoints))
 
-    # -- calls --------------------------------------------------------------------------------------
-
     def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         """Send a call on a live link. The future ends with its body, its error, or LinkLost."""
         self._last_id = request_id = self._last_id + 1
         future = link.call(request_id, method, parameters)
         self._watch(NEVER)
         return future
-
-    # -- ends ---------------------------------------------------------------------------------------
 
     def _fail(self, request: Request, error: FencepostError) -> None:
         self._table.pop(request.request_id, None)

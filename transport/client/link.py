@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
-from ...raft.core.errors import Busy, CommandInvalid, FencepostError, FrameInvalid, HandshakeRefused, TransportError
+from ...raft.core.errors import Busy, CommandInvalid, FrameInvalid, HandshakeRefused, TransportError
 from ...raft.ports import Answer, Randomness
 from ..address import Resolver, describe_failure, parse_address
 from ..backoff import Backoff
@@ -19,8 +19,6 @@ from ..framing import BODY_BYTES_MAX
 from ..handshake import hello_of_client
 
 _ANSWER = int(FrameType.ANSWER)
-_REPLY = int(FrameType.REPLY)
-_REPLY_ERROR = int(FrameType.REPLY_ERROR)
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
 """Requests that may wait for a node to read them before more are held back."""
@@ -81,7 +79,7 @@ class ClientLink(OutgoingConnection):
             self.handshake(frame_type, body, self._welcomed)
         elif frame_type == _ANSWER:
             self._owner.answered(self, body)
-        elif frame_type in (_REPLY, _REPLY_ERROR):
+        elif frame_type in (FrameType.REPLY, FrameType.REPLY_ERROR):
             self._replied(frame_type, body)
         else:
             raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place")
@@ -96,7 +94,7 @@ class ClientLink(OutgoingConnection):
         self.outstanding -= 1
         if future is None or future.done():
             return
-        if frame_type == _REPLY:
+        if frame_type == FrameType.REPLY:
             future.set_result(body.body)
         else:
             future.set_exception(error_of(body.error))
@@ -172,7 +170,7 @@ class Endpoint:
         return f"{self.address}  {self.said}"
 
     def connect(
-        self, owner: LinkOwner, now_ns: int, finished: Callable[[Endpoint, BaseException | None], None]
+        self, owner: LinkOwner, finished: Callable[[Endpoint, BaseException | None], None]
     ) -> asyncio.Task[ClientLink]:
         """The attempt to connect that is under way, or a new one. ``finished`` is told of its end,
         before anyone who waits for the task."""
@@ -184,35 +182,31 @@ class Endpoint:
         )
         attempt = asyncio.create_task(dialling, name=f"fencepost-connect-{self.address}")
         self._attempt = attempt
-        self.attempt_since_ns = now_ns
+        self.attempt_since_ns = options.now_ns()
 
         def done(task: asyncio.Task[ClientLink]) -> None:
             self._attempt = None
-            if task.cancelled():
-                finished(self, TransportError("the client was closed"))
-                return
-            error = task.exception()
+            error = TransportError("the client was closed") if task.cancelled() else task.exception()
+            if error is None and task.result().closed:
+                error = TransportError(f"connection lost ({task.result().why})")
             if error is None:
-                link = task.result()
-                if link.closed:
-                    error = TransportError(f"connection lost ({link.why})")
-                else:
-                    self.link = link
+                self.link = task.result()
+                self.backoff.reset()
+                self.not_before_ns = 0
+                self.refusal = self.busy = None
+                self.said = "up"
             finished(self, error)
 
         attempt.add_done_callback(done)
         return attempt
 
-    def failed(self, error: BaseException, not_before_ns: int) -> None:
+    def failed(self, error: BaseException) -> None:
         self.probed_term = None
         self.failures += 1
         self.busy = error if isinstance(error, Busy) else None
         self.refusal = error if isinstance(error, HandshakeRefused) else None
-        if isinstance(error, FencepostError):
-            self.said = f"refused: {error.message}" if self.refusal else error.message
-        else:
-            self.said = describe_failure(error)
-        self.not_before_ns = not_before_ns
+        self.said = ("refused: " if self.refusal else "") + describe_failure(error)
+        self.not_before_ns = self._options.now_ns() + int(self.backoff.next_s() * 1e9)
 
     def abort(self) -> list[asyncio.Future[Any]]:
         """End the attempt and the link. Returns what to wait for; none of it depends on the other end."""

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from ...raft.core.errors import HandshakeRefused, TransportError
+from ...raft.core.errors import TransportError
 from ...raft.ports import Answer
 from ..alarm import Alarm
 from ..backoff import jittered_s
@@ -49,7 +49,7 @@ class SearchOwner(LinkOwner, Protocol):
     def leader_confirmed(self, link: ClientLink) -> None:
         """This node leads and hears a quorum: what is late elsewhere can be asked here."""
 
-    def refused_by_all(self, refusal: HandshakeRefused) -> None:
+    def refused_by_all(self) -> None:
         """Every endpoint says that this client does not belong there: waiting will not change it."""
 
     def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]: ...
@@ -73,8 +73,6 @@ class LeaderSearch:
         self._probing: dict[Endpoint, bool] = {}
         """Probes in flight, and whether everyone else is asked if that endpoint is no confirmed leader."""
         self._found: asyncio.Future[Endpoint] | None = None
-
-    # -- a link to send on --------------------------------------------------------------------------
 
     def link(self) -> ClientLink | None:
         """The link of the endpoint that is thought to lead, or None while one is looked for."""
@@ -104,18 +102,16 @@ class LeaderSearch:
                     return
             elif endpoint.not_before_ns <= now:
                 self.endpoints.target = endpoint
-                endpoint.connect(self._owner, now, self._connected)
+                self.connect(endpoint)
                 self._wake_alarm.set(now + int(HEDGE_S * _S))
                 return
         later = [endpoint.not_before_ns for endpoint in order if not endpoint.connecting]
         if later:
             self._wake_alarm.set(min(later))
 
-    # -- links --------------------------------------------------------------------------------------
-
     def connect(self, endpoint: Endpoint) -> asyncio.Task[ClientLink]:
         """Connect, whatever the endpoint's back-off says; joins an attempt that is under way."""
-        return endpoint.connect(self._owner, self._now(), self._connected)
+        return endpoint.connect(self._owner, self._connected)
 
     def _connected(self, endpoint: Endpoint, error: BaseException | None) -> None:
         if self._owner.closed:
@@ -123,10 +119,6 @@ class LeaderSearch:
                 endpoint.link.abort("the client was closed")
             return
         if error is None:
-            endpoint.backoff.reset()
-            endpoint.not_before_ns = 0
-            endpoint.refusal = endpoint.busy = None
-            endpoint.said = "up"
             if self.endpoints.target.link is None:
                 self.endpoints.target = endpoint
             if endpoint in self._probing:
@@ -135,13 +127,12 @@ class LeaderSearch:
             self._gone(endpoint, error)
             if self._probing.pop(endpoint, False):
                 self._probe_all()
-            refusal = self.endpoints.common_refusal()
-            if refusal is not None:
-                self._owner.refused_by_all(refusal)
+            if all(each.refusal for each in self.endpoints):
+                self._owner.refused_by_all()
         self._owner.may_send()
 
     def _gone(self, endpoint: Endpoint, error: BaseException) -> None:
-        endpoint.failed(error, self._now() + int(endpoint.backoff.next_s() * _S))
+        endpoint.failed(error)
         self.endpoints.move_on_from(endpoint)
 
     def lost(self, link: ClientLink) -> bool:
@@ -175,8 +166,6 @@ class LeaderSearch:
     def owed(self) -> bool:
         """An answer is due on some link."""
         return any(endpoint.link is not None and endpoint.link.outstanding for endpoint in self.endpoints)
-
-    # -- what the nodes say -------------------------------------------------------------------------
 
     def executed_by(self, endpoint: Endpoint, now: int) -> None:
         """It executed something: if it is the target, the search has found what it looked for."""
@@ -221,8 +210,6 @@ class LeaderSearch:
             self.endpoints.move_on_from(endpoint)
         # Nobody leads, or they name one another: an election is under way. Ask again, but not in a storm.
         self._hold_until_ns = now + int(jittered_s(self._randomness, 0.05, 0.2) * _S)
-
-    # -- asking -------------------------------------------------------------------------------------
 
     async def leader(self) -> Endpoint | None:
         """Wait until a node says that it leads. None if no endpoint can be reached, or the client was closed."""
