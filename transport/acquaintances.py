@@ -1,12 +1,8 @@
 """The known instances and processes of peers, checked in every handshake.
 
-The first instance under which a node id is met is the only one under which it is met again,
-whether the id is in this node's list of peers, was, or will be.
-
-An instance is a data directory, and one process at a time runs on it: each opening has a higher number
-than the one before. Two processes that come with the same number run on copies of one directory; one that
-comes with a lower number runs on a copy that is older than what was met before. Neither may be believed,
-and the one that came second is refused.
+A node id is bound for good to the first instance (data directory) seen with it, whether or not it is a current peer.
+Each opening of a directory has a higher boot number. A second process with the same number runs on a copy, and one with
+a lower number runs on a stale copy. Both are refused.
 
 A higher number is either a restart or a copy of a running node's directory. The newcomer waits while a connection to
 the earlier process is open, so two processes never vote or acknowledge under one name here. If the earlier process
@@ -29,10 +25,8 @@ _log = get_logger("fencepost.transport")
 
 
 class Acquaintances:
-    """The instance ids of peers, and the node ids that never come back.
-
-    ``remember_instance(node_id, instance_id)`` makes a new one durable before the peer is admitted.
-    ``on_failure`` hears of a disk that failed under it.
+    """``remember_instance(node_id, instance_id)`` persists a new instance before the peer is admitted. ``on_failure``
+    is called if that fails with a disk error.
     """
 
     def __init__(
@@ -47,7 +41,7 @@ class Acquaintances:
         self._remember_instance = remember_instance
         self._on_failure = on_failure
         self._processes: dict[tuple[str, str], tuple[int, str]] = {}
-        """By node and instance: the highest boot that was met, and the process that had it."""
+        """By node and instance: the highest boot number seen, and its process."""
         self._told: set[tuple[str, str]] = set()
         self._connections: dict[str, list[FramedConnection]] = {}
         """By node: the connections on which its current process was admitted."""
@@ -96,7 +90,7 @@ class Acquaintances:
 
     def _check_process(self, peer: str, instance_id: str, boot: int, process: str, *, dialled: bool) -> None:
         if not process:
-            return  # One of a version that does not say it.
+            return  # Older versions do not send it.
         if process in self._copies.get(peer, ()):
             running = AlreadyRunning(
                 f"node {peer} is already running; process {process} was started on a copy of its data directory",
@@ -129,8 +123,8 @@ class Acquaintances:
                 self._remember_instance(peer, instance_id)
             except StorageError as error:
                 if type(error) is StorageError and self._on_failure is not None:
-                    # A failed write or sync is final for the process: tried again at the next
-                    # dial it might pass, and the disk still not know the peer. No space is not final.
+                    # A failed write or fsync is fatal: a retry could succeed without the data being durable. A full
+                    # disk is not fatal.
                     self._on_failure(error)
                 raise
             except OSError as error:

@@ -1,12 +1,8 @@
-"""Addresses: ``host:port`` as text, and names turned into numbers without the default executor.
+"""Parsing and resolving ``host:port`` addresses.
 
-Names are kept, never the numbers they once had: every attempt to connect resolves again, and a name
-that does not resolve is a peer that is down, not an error of the program.
-
-``loop.getaddrinfo`` would run in the loop's default thread pool, where other people's sleeping calls
-make connects time out. Look-ups here have threads of their own: one per name that is
-being looked up, daemonic, so that a name server that does not answer delays neither another name nor
-the end of the process.
+Every connection attempt resolves again; a name that does not resolve counts as a peer that is down. Each lookup has its
+own daemon thread, so that it delays neither other lookups nor process exit. ``loop.getaddrinfo`` would queue behind the
+application's blocking calls in the default executor.
 """
 
 from __future__ import annotations
@@ -104,7 +100,7 @@ class ThreadResolver:
 
 
 def describe_failure(error: BaseException) -> str:
-    """Why a connect failed, in the few words that belong in a line of ``tried``."""
+    """A short reason for a failed connection, for logs and ``tried``."""
     if isinstance(error, FencepostError):
         return error.message
     if isinstance(error, ConnectionRefusedError):

@@ -1,4 +1,4 @@
-"""A timer for the earliest of many moments."""
+"""One timer for the earliest of many deadlines."""
 
 from __future__ import annotations
 
@@ -12,10 +12,7 @@ _SLACK_S = 0.002
 
 
 class Alarm:
-    """Calls back once, at the earliest moment that was asked for since it last did.
-
-    There is never more than one timer, whoever asks and whenever: also from within the callback.
-    """
+    """Fires once, at the earliest time set since it last fired. May be set from within the callback."""
 
     __slots__ = ("_callback", "_now", "_timer", "at_ns")
 
@@ -24,10 +21,9 @@ class Alarm:
         self._callback = callback
         self._timer: asyncio.TimerHandle | None = None
         self.at_ns = NEVER
-        """When it will call back."""
 
     def set(self, at_ns: int) -> None:
-        """Call back at ``at_ns``, unless that is to happen earlier anyway."""
+        """Fire at ``at_ns``, unless already set to an earlier time."""
         if at_ns >= self.at_ns:
             return
         if self._timer is not None:
@@ -37,7 +33,7 @@ class Alarm:
         self._timer = asyncio.get_running_loop().call_later(delay_s and delay_s + _SLACK_S, self._fire)
 
     def close(self) -> None:
-        """Never call back again, whoever still asks."""
+        """Cancel the timer and ignore further calls to ``set``."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

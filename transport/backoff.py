@@ -1,7 +1,4 @@
-"""Waiting before the next try: exponential, with full jitter, bounded.
-
-Full jitter because nodes that lost one another at the same moment must not come back in step.
-"""
+"""Bounded exponential backoff. Jitter keeps nodes that disconnected together from retrying in step."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ class SystemRandomness:
 
 
 class Backoff:
-    """Waits in seconds: each drawn from ``[first_s, ceiling]``, the ceiling doubling up to ``most_s``."""
+    """Delays drawn from ``[first_s, ceiling]``. The ceiling doubles up to ``most_s``."""
 
     def __init__(self, randomness: Randomness, *, first_s: float = 0.05, most_s: float = 1.0) -> None:
         self._randomness = randomness

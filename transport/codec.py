@@ -1,11 +1,7 @@
-"""What frames carry: one typed, data-only body for each frame type.
+"""The typed body of each frame type.
 
-Bodies are msgpack arrays decoded straight into named tuples, so an ill-typed body is refused by the
-decoder itself and nothing in it can name a class or run code. Many requests or
-answers share a frame: the cost of a frame is paid per batch.
-
-The three bodies of the handshake are msgpack maps instead: a newer version may add fields to them
-and still be refused in words by an older one.
+Bodies are msgpack arrays decoded into named tuples: the decoder rejects wrong types and cannot run code. Requests and
+answers are batched. Handshake bodies are maps, so that older versions can still read them after fields are added.
 """
 
 from __future__ import annotations
@@ -25,7 +21,7 @@ from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""The most of a snapshot that one InstallSnapshot may carry: a heartbeat may have to wait behind it."""
+"""The largest snapshot chunk. A heartbeat may have to wait behind one."""
 
 
 class FrameType(IntEnum):
@@ -46,7 +42,7 @@ class FrameType(IntEnum):
     READ_INDEX = 25
     READ_INDEX_RESPONSE = 26
     STATE_DIGEST = 27
-    """Sent only to a peer that said in the handshake that it takes them."""
+    """Sent only to peers that announced support in the handshake."""
     CLOCK_QUERY = 28
     CLOCK_READING = 29
     SUBMIT = 32
@@ -70,22 +66,21 @@ class Hello(msgspec.Struct, frozen=True):
     node_id: str = ""
     instance_id: str = ""
     to_node_id: str = ""
-    """Whom the sender means to reach; empty from a client that takes any node."""
+    """The intended recipient; empty if a client accepts any node."""
     client_address: str = ""
     bootstrap_digest: str = ""
-    """Of the voters that a peer was first started with; empty from one that joined (handshake.py)."""
+    """Digest of a peer's initial voters; empty if it joined later."""
     boot: int = 0
     process: str = ""
-    """Of a peer: which opening of its data directory this is, and a random name of the process; 0 and empty
-    where it does not say."""
+    """See :class:`~.handshake.LocalNode`. Clients and older peers send neither ``boot`` nor ``process``."""
     state_digests: bool = False
-    """Whether the sender takes frames of that type; one of an earlier version does not say."""
+    """Whether the sender accepts ``StateDigest``."""
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """The answer of the end that was dialled: who it is. What follows may be anything but a handshake."""
+    """Accepts a :class:`Hello`, with the same fields. Clients get only those without a default."""
 
     version: int
     cluster_id: str
@@ -96,9 +91,7 @@ class Welcome(msgspec.Struct, frozen=True):
     bootstrap_digest: str = ""
     boot: int = 0
     process: str = ""
-    """These three as in :class:`Hello`; 0 and empty to a client."""
     state_digests: bool = False
-    """As in :class:`Hello`."""
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""
 
@@ -118,7 +111,7 @@ class Ping(NamedTuple):
 
 
 class Pong(NamedTuple):
-    """Answers a ping; number 0 says unasked that bytes are still arriving."""
+    """Answers a ping. Number 0 is unsolicited: a long frame is still arriving."""
 
     number: int
 
@@ -233,8 +226,8 @@ def encode_message(message: Message) -> bytes:
     """The whole frame of one Raft message. Raises :class:`TransportError` if it is too large for any peer."""
     if type(message) is InstallSnapshot and len(message.data) > CHUNK_BYTES_MAX:
         raise TransportError(
-            f"a part of a snapshot of {len(message.data)} bytes; the limit is {CHUNK_BYTES_MAX} bytes",
-            next_step="send snapshots in smaller parts",
+            f"a snapshot chunk of {len(message.data)} bytes; the limit is {CHUNK_BYTES_MAX} bytes",
+            next_step="send snapshots in smaller chunks",
         )
     frame = encode_frame(_MESSAGE_FRAME[type(message)], _encode(message))
     if len(frame) > BODY_BYTES_MAX + HEADER_BYTES:
@@ -296,7 +289,7 @@ def error_of(body: ErrorBody) -> FencepostError:
     """The error object that the other end sent, as the class of its code."""
     kind = all_errors().get(body.code)
     if kind is None:
-        # A newer node may know more codes; what it says about the outcome still holds.
+        # A code from a newer version. Its outcome still applies.
         return FencepostError(
             f"{body.code}: {body.message}", tried=body.tried, next_step=body.next, outcome=body.outcome
         )

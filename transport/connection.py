@@ -1,8 +1,6 @@
-"""One framed connection on an event loop: what peers, listener and client have in common.
+"""The base of peer and client connections: framing, write batching and silence detection.
 
-An :class:`asyncio.Protocol`, not a stream: reading costs no task, writing no future, and a frame no
-log line. Subclasses say what a frame means; here are the cutting into frames, the gathering of
-writes, and the counting of silence.
+An :class:`asyncio.Protocol` rather than a stream, so that reads need no task and writes no future.
 """
 
 from __future__ import annotations
@@ -23,11 +21,11 @@ _PROBES_FROM = 1 << 62
 
 GATHERED_BYTES_MAX = 1024 * 1024
 STUCK_FRAME_SWEEPS = 120
-"""A frame that stays unfinished for so many sweeps ends the connection: a byte a second is no peer."""
+"""A connection is closed if one frame stays incomplete for this many sweeps."""
 
 
 class FramedConnection(asyncio.Protocol):
-    """Frames in, frames out. All methods run on the event loop."""
+    """All methods run on the event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -40,15 +38,15 @@ class FramedConnection(asyncio.Protocol):
         self._probe_number = _PROBES_FROM
         self._probes: dict[int, Callable[[], None]] = {}
         self.full = False
-        """More than the write limit waits to be taken by the operating system."""
+        """The write buffer is over its limit."""
         self.closed = False
-        """No more is sent or received; ``connection_lost`` has come or will."""
+        """Nothing more is sent or received. ``connection_lost`` may still be pending."""
         self.over: asyncio.Future[None] = self._loop.create_future()
         """Done when the connection is gone and ``ended`` has run."""
         self.why = ""
-        """Why it closed, as far as this end knows."""
+        """The reason for closing."""
         self.heard = True
-        """Bytes have come since the last sweep."""
+        """Bytes arrived since the last sweep."""
         self.silent_sweeps = 0
         self._stuck_sweeps = 0
         self._stuck_at = 0
@@ -57,20 +55,20 @@ class FramedConnection(asyncio.Protocol):
         """The connection is open; nothing has been sent or received."""
 
     def received(self, frame_type: int, body: Any) -> None:
-        """A frame whose body has its type. Raise :class:`FrameInvalid` if it has no place here."""
+        """Handle a decoded frame. Raise :class:`FrameInvalid` if it is unexpected."""
         raise NotImplementedError
 
     def ended(self) -> None:
         """The connection is gone, for the reason in ``why``. Called once, and only after ``opened``."""
 
     def ponged(self, number: int) -> None:
-        """The other end has read all that was sent before the ping of this number (0: of none)."""
+        """The remote end has read everything sent before this ping. Number 0 confirms nothing."""
 
     def overflowed(self) -> None:
-        """The other end does not read: more than the write limit is waiting for it."""
+        """The write buffer went over its limit."""
 
     def drained(self) -> None:
-        """What was waiting has gone out, after ``overflowed``."""
+        """The write buffer drained after ``overflowed``."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not checked by isinstance: uvloop's transports are none of asyncio's classes.
@@ -97,7 +95,7 @@ class FramedConnection(asyncio.Protocol):
             except FrameInvalid as error:
                 self.invalid(error)
             if transport.is_closing():
-                return  # What followed in the same read is not wanted any more.
+                return  # Discard the rest of this read.
         if decoder.failure is not None:
             self.invalid(decoder.failure)
 
@@ -131,19 +129,18 @@ class FramedConnection(asyncio.Protocol):
                 self.over.set_result(None)
 
     def shaken_hands(self) -> None:
-        """The handshake is done: frames may be as large as ``limit`` from now on."""
+        """Allow full-size frames."""
         self._decoder.limit = BODY_BYTES_MAX
 
     def write(self, frame: bytes) -> None:
-        """Send a frame. The first of a loop turn leaves at once, what follows in the same turn leaves
-        together at its end: one frame pays no delay, many pay for one system call."""
+        """Send the first frame of a loop iteration immediately, and batch the rest into one system call."""
         if self.closed or self._transport is None:
             return
         if self._corked:
             self._gathered.append(frame)
             self._gathered_bytes += len(frame)
             if self._gathered_bytes > GATHERED_BYTES_MAX:
-                self._uncork()  # Hand it on, so that the write limit sees it within the turn.
+                self._uncork()  # Flush now, so that the write limit applies.
             return
         self._corked = True
         self._loop.call_soon(self._uncork)
@@ -165,13 +162,13 @@ class FramedConnection(asyncio.Protocol):
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes that were written here but not yet taken by the operating system."""
+        """Bytes buffered in this process."""
         if self._transport is None or self.closed:
             return 0
         return self._transport.get_write_buffer_size() + self._gathered_bytes
 
     def limit_writes(self, high_bytes: int) -> None:
-        """Call ``overflowed`` when more than this waits to be taken by the operating system."""
+        """Call ``overflowed`` when the write buffer exceeds ``high_bytes``."""
         assert self._transport is not None
         self._transport.set_write_buffer_limits(high=high_bytes, low=high_bytes // 4)
 
@@ -180,7 +177,7 @@ class FramedConnection(asyncio.Protocol):
         self.abort(error.message)
 
     def finish(self, why: str) -> None:
-        """Close after what was written has gone out; a later sweep aborts it if it does not."""
+        """Flush and close. The next sweep aborts the connection if it has not flushed."""
         if not self.closed and self._transport is not None:
             self._uncork()
             self.why = self.why or why
@@ -188,17 +185,16 @@ class FramedConnection(asyncio.Protocol):
             self._transport.close()
 
     def abort(self, why: str) -> None:
-        """Close now and forget what was waiting."""
+        """Close immediately, discarding buffered data."""
         self.why = self.why or why
         self.closed = True
         if self._transport is not None:
             self._transport.abort()
 
     def sweep(self) -> int:
-        """Count one interval. Returns for how many intervals in a row nothing was heard.
+        """Count one interval and return the number of consecutive silent ones.
 
-        Intervals are counted, not clocked: a process that was stopped for a minute wakes to one
-        silent interval, not to a minute's silence of healthy links.
+        Counting instead of reading a clock keeps a process that was paused from dropping healthy links.
         """
         if self.closed:
             # A closing connection had its interval to flush.

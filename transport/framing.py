@@ -11,9 +11,8 @@ A frame is a header of 16 bytes and a body::
            16   body
 
 All numbers are big-endian. The checksum covers the header too, so that a damaged type or length
-never yields a different frame. Magic and version stand first and are judged as soon as they arrive:
-an HTTP request or a TLS hello is refused at its first byte, and a length is checked against the
-limit before anything is reserved for it.
+never yields a different frame. Magic and version are checked on arrival, so HTTP or TLS is rejected at its first byte.
+The length is checked before any memory is allocated.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ from ..raft.core.errors import FrameInvalid
 
 FRAME_VERSION = 1
 HANDSHAKE_BODY_BYTES_MAX = 16 * 1024
-"""The largest body before the handshake is done: a stranger gets no more memory than this."""
+"""Bounds the memory of a connection before its handshake."""
 BODY_BYTES_MAX = 64 * 1024 * 1024
-"""The largest body between ends that know each other."""
+"""The limit after the handshake."""
 
 TRUNCATED = 0x100
 """Added to the type of an oversized frame of which only the head was kept. Never on the wire."""
@@ -82,11 +81,10 @@ class _Oversized:
 
 
 class FrameDecoder:
-    """Cuts a byte stream into frames, however the stream was split.
+    """Splits a byte stream into frames.
 
-    ``limit`` bounds a body, in bytes; raise it when the handshake is done. What is held never exceeds
-    the limit, a header and one read. After the first invalid byte ``failure`` is set and stays: a
-    stream that lost its frame boundaries has no way back to them.
+    ``limit`` is the largest body. The buffer never exceeds the limit plus a header and one read. An invalid byte sets
+    ``failure`` permanently, because frame boundaries cannot be recovered.
     """
 
     __slots__ = ("_held", "_needed", "_oversized", "failure", "frames", "head_bytes", "limit")
@@ -98,7 +96,7 @@ class FrameDecoder:
         self._oversized: _Oversized | None = None
         self.failure: FrameInvalid | None = None
         self.frames = 0
-        """How many frames have been completed: tells a slow frame from a stuck one."""
+        """Completed frames, to distinguish a busy stream from a stuck one."""
         self._held = bytearray()
         self._needed = 0
 
@@ -108,10 +106,9 @@ class FrameDecoder:
         return len(self._held) if self._oversized is None else HEADER_BYTES + len(self._oversized.head)
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that ``data`` completes, in order. Look at ``failure`` after them.
+        """Return the frames that ``data`` completes. Check ``failure`` afterwards; feeding again raises it.
 
-        Frames before an invalid one are returned all the same, so that the result does not depend on
-        where the stream was cut. Raises :class:`FrameInvalid` when fed again after a failure.
+        Frames before an invalid one are returned, so the result does not depend on read boundaries.
         """
         if self.failure is not None:
             raise self.failure
@@ -193,7 +190,7 @@ def _check_start(start: bytes) -> None:
 
 
 def _guess(start: bytes) -> str:
-    """What the stranger probably speaks, for the one who reads the log line."""
+    """Guess the protocol, for the log."""
     if start[:1] == b"\x16":
         return " (looks like a TLS hello)"
     if any(method.startswith(start) for method in (b"GET", b"POST", b"PUT", b"HEAD", b"PRI", b"OPTIONS", b"DELETE")):

@@ -1,7 +1,4 @@
-"""What a node answers over HTTP: whether it lives, whether it is ready, whether it leads, and its metrics.
-
-For supervisors, load balancers and scrapers. Nothing here asks another node, so nothing here can hang on one.
-"""
+"""HTTP routes for liveness, readiness, leadership and metrics. None of them waits for another node."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ class Check(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """Where a node stands: what every answer says in its headers."""
+    """The node's state, as reported in the headers of every response."""
 
     node: str
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
@@ -65,8 +62,7 @@ class Gateway:
 
     def _route(self, path: str, standing: Standing) -> HttpAnswer:
         if path == "/livez":
-            # That this was answered is the answer: the loop turns. It asks for no quorum, because a node that is
-            # restarted for want of one helps nobody to get one.
+            # Answering shows that the loop runs. No quorum is required: a restart would not restore one.
             return json_answer({"live": True, "node": standing.node})
         if path == "/leader":
             return _leader(standing)

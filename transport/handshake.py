@@ -1,18 +1,13 @@
-"""The handshake, without I/O: who may talk to whom, judged before any Raft message.
+"""Handshake checks, without I/O. They run before any Raft message can change a term or a log.
 
-The end that dialled says ``Hello``: its cluster, its name and instance, and whom it means to reach.
-The other answers ``Welcome`` with the same about itself, or ``Refuse`` with an error, and each end
-judges the other. An address that was given to another cluster's node, a node restored from an old
-copy of its disk, a second node under one name: all end here, with both terms and logs untouched.
+The dialling end sends ``Hello``, the other replies ``Welcome`` or ``Refuse``, and each checks the other. This rejects
+nodes of another cluster, replaced disks and duplicate node ids.
 
-Nodes that were first started with different lists of voters refuse each other too. Majorities of
-different lists need not meet: n1 started with n1, n2, n3 and n2 with n2, n3, n4 could be led by two
-leaders at once, under one cluster id. What counts is the list at the first start, which stays in the
-data directory; members that come and go change nothing about it, and a node that joined has none.
+Nodes bootstrapped with different voters also reject each other: their majorities need not overlap, so they could elect
+two leaders. Only the initial list counts, and a node that joined has none.
 
-A node that is not in the other's list of peers is let in all the same if it is of the cluster. Who is a
-member stands in the log, and a node that joins, or one that lags behind, can learn of a member only by
-letting it in. Only one that was removed is refused: its id is never used again.
+An unknown node of the same cluster is admitted, because a joining or lagging node learns the membership from the log.
+Removed nodes are refused.
 """
 
 from __future__ import annotations
@@ -35,14 +30,13 @@ from .address import dialable
 from .codec import Hello, Welcome
 
 PEER_VERSION = 3
-"""What peers may say to each other. Version 1 had no snapshots, no transfer, no reads through
-followers, and nothing came back on a connection but pongs; in version 2 answers to a leader did not say for
-how long a vote is kept. Such a peer would take the others' messages for garbage, so it is refused in words instead."""
+"""Version 2 added snapshots, leadership transfer, follower reads and replies on incoming connections. Version 3 added
+the duration of a vote to responses. Older peers cannot decode these and are refused.
+"""
 CLIENT_VERSION = 1
-"""What a client and a node may say to each other. It changes on its own: a new kind of message between
-nodes is no reason to refuse a client."""
+"""Independent of the peer version, so that peer protocol changes do not break clients."""
 NODE_ID_BYTES_MAX = 255
-"""In UTF-8; what the log has room for in a vote."""
+"""In UTF-8. Limited by the vote record of the log."""
 
 PEER = "peer"
 CLIENT = "client"
@@ -62,28 +56,28 @@ class AlreadyRunning(DirectoryCopied):
 
 
 class LocalNode(NamedTuple):
-    """What a node says about itself in every handshake."""
+    """A node's identity in handshakes."""
 
     cluster_id: str
     incarnation: int
     node_id: str
     instance_id: str
-    """Random, made with the data directory: another one under the same node id is another disk."""
+    """A random id created with the data directory."""
     client_address: str
     """``host:port`` where clients reach this node; given to clients of other nodes as a hint."""
     bootstrap_voters: tuple[str, ...] = ()
-    """The voters that its data directory was made with; none for a node that joined."""
+    """The initial voters; empty for a node that joined."""
     boot: int = 0
     """How often its data directory has been opened."""
     process: str = ""
-    """Random, of this process alone: another one with the same instance and boot runs on a copy of the directory."""
+    """A random process id. Two processes with the same instance and boot reveal a copied directory."""
 
     @property
     def bootstrap_digest(self) -> str:
-        """32 hexadecimal digits that stand for the voters in any order; empty for none."""
+        """An order-independent hash of the initial voters; empty if there are none."""
         if not self.bootstrap_voters:
             return ""
-        # Node ids have no blanks, so no two lists are joined to the same text.
+        # Unambiguous, because node ids contain no spaces.
         text = " ".join(sorted(self.bootstrap_voters))
         return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
@@ -122,11 +116,7 @@ def check_peer_hello(
     known_instances: Mapping[str, str],
     retired: Collection[str] = (),
 ) -> None:
-    """Check a ``Hello`` on the peer port. Raises :class:`HandshakeRefused`, :class:`BootstrapMismatch` among them.
-
-    ``peers`` are the nodes that this one dials; another one is let in too. ``retired`` are those that
-    were removed and refused as :class:`NotAMember`.
-    """
+    """Check a ``Hello`` on the peer port. Raises :class:`HandshakeRefused`."""
     if hello.role != PEER:
         raise HandshakeRefused(
             f"this is the peer port of node {local.node_id}, but a {hello.role} connected",
@@ -156,7 +146,7 @@ def check_welcome(local: LocalNode, to_node_id: str, welcome: Welcome, *, known_
     _check_cluster(local, welcome.cluster_id, welcome.incarnation, welcome.node_id)
     if welcome.node_id != to_node_id:
         raise HandshakeRefused(
-            f"meant to reach {to_node_id}, but {welcome.node_id} answers there",
+            f"expected {to_node_id}, but {welcome.node_id} answers at that address",
             next_step=f"correct the address of {to_node_id} in the configuration of {local.node_id}",
         )
     _check_node_id(local, welcome.node_id)
@@ -184,11 +174,9 @@ def check_client_hello(local: LocalNode, hello: Hello) -> None:
 
 
 def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: int = 0) -> None:
-    """Check the ``Welcome`` a client gets; an empty ``cluster_id`` takes any cluster.
+    """Raises :class:`HandshakeRefused`. An empty ``cluster_id`` accepts any cluster.
 
-    ``incarnation`` is the highest in which the client has met the cluster. A node of a lower one may still
-    lead those that are left of it, and what it commits is lost to the cluster that came after.
-    Raises :class:`HandshakeRefused`.
+    ``incarnation`` is the highest seen so far. An older incarnation may still have a leader, whose commits are lost.
     """
     _check_version(welcome.version, CLIENT_VERSION)
     if cluster_id and welcome.cluster_id != cluster_id:
@@ -234,13 +222,13 @@ def _check_cluster(local: LocalNode, cluster_id: str, incarnation: int, node_id:
 def _check_node_id(local: LocalNode, node_id: str) -> None:
     if node_id == local.node_id:
         raise HandshakeRefused(
-            f"the other end calls itself {node_id} too: two nodes under one name, or a node that dials itself",
+            f"the remote node also has the id {node_id}: a duplicate id, or a node that dials itself",
             next_step="check node.id and the peer addresses",
         )
-    # It may end up in the log, as a vote or in a configuration, where parts are set off by blanks.
+    # The id may be stored in a vote or a configuration, where spaces are separators.
     if not node_id or len(node_id.encode()) > NODE_ID_BYTES_MAX or " " in node_id or not node_id.isprintable():
         raise HandshakeRefused(
-            f"the other end calls itself {node_id[:NODE_ID_BYTES_MAX]!r}, which is not a node id",
+            f"the remote node sent {node_id[:NODE_ID_BYTES_MAX]!r}, which is not a node id",
             next_step="check node.id of the other end",
         )
 
@@ -263,7 +251,7 @@ def _check_instance(
 
 
 def _check_bootstrap(local: LocalNode, node_id: str, digest: str) -> None:
-    """A node that joined has no digest, and neither has one of a version that did not say it yet."""
+    """Nodes that joined, and older versions, have no digest."""
     own = local.bootstrap_digest
     if own and digest and own != digest:
         raise BootstrapMismatch(

@@ -1,4 +1,4 @@
-"""What an HTTP answer is, and the form of every error: problem+json (RFC 9457) with the codes of the error tree."""
+"""HTTP responses. Errors are problem+json (RFC 9457) with fencepost error codes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
-"""A small HTTP/1.1 server for what machines ask of a node: bounded, and without a framework.
+"""A small HTTP/1.1 server with bounded memory that handles one request at a time per connection.
 
-It reads one request at a time from a connection, whole and within bounds, has it answered, and writes the answer.
-What it does not take it refuses with a sentence: bodies without a length, folded headers, requests that two readers
-could cut in different places (RFC 9112, section 11).
+It rejects bodies without a length, folded headers and ambiguous framing (RFC 9112, section 11).
 """
 
 from __future__ import annotations
@@ -26,13 +24,13 @@ CONNECTIONS_MAX = 256
 UNREAD_BYTES_MAX = 1 << 20
 """A client that pipelines a request while more than this waits for it is disconnected."""
 REQUEST_TIMEOUT_S = 10.0
-"""How long a request may take to arrive, from its first byte; and an answer to be read."""
+"""The time allowed for sending a request, from its first byte, or for reading a response."""
 IDLE_TIMEOUT_S = 60.0
 LINGER_S = 2.0
-"""How long what a refused client still sends is thrown away: closing on it would take the refusal from it, too."""
+"""How long input is discarded after a rejection. Closing at once could reset the connection and lose the response."""
 
 _REQUEST_LINE = re.compile(rb"([A-Z]{1,20}) (/[!\"$-~]{0,8000}) HTTP/1\.([01])")
-"""Without #: a fragment is never sent, and who passes it on may cut the path there."""
+"""Excludes #: clients never send fragments, and an upstream could truncate the path there."""
 _HEADER = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,256}):([\t\x20-\x7e\x80-\xff]*)")
 """Whitespace is stripped afterwards: matching it here would backtrack in cubic time."""
 _ONCE = frozenset({"host", "content-length", "content-type", "authorization", "idempotency-key"})
@@ -52,7 +50,7 @@ _LOG = get_logger("fencepost.http")
 class HttpRequest(NamedTuple):
     method: str
     path: str
-    """Without the query, percent-decoding undone."""
+    """Percent-decoded, without the query."""
     target: str
     """Path and query as they were sent."""
     headers: list[tuple[str, str]]
@@ -60,7 +58,7 @@ class HttpRequest(NamedTuple):
     body: bytes
 
     def header(self, name: str) -> str:
-        """The first one of that (lower-case) name; empty if there is none."""
+        """The first value of the header ``name`` (lower case), or an empty string."""
         return next((value for each, value in self.headers if each == name), "")
 
 
@@ -68,7 +66,7 @@ Handler = Callable[[HttpRequest], Awaitable[HttpAnswer]]
 
 
 class Malformed(Exception):
-    """This request cannot be read, and what comes after it neither: it is answered, and the connection closed."""
+    """An unparsable request. It is answered and the connection is closed."""
 
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
@@ -129,7 +127,7 @@ def _encode(answer: HttpAnswer, *, keeps: bool, body: bool) -> bytes:
     if answer.status in (204, 304):
         body = False  # RFC 9110, section 8.6: and no length either.
     elif body or answer.body:
-        # Of what is left out of an answer to HEAD, only if it is known.
+        # A response to HEAD has a length only if it is known.
         headers.append(("Content-Length", str(len(answer.body))))
     if answer.body:
         headers.append(("Content-Type", answer.content_type))
@@ -187,7 +185,6 @@ class _Connection(asyncio.Protocol):
 
     @property
     def idle(self) -> bool:
-        """Nothing is being answered."""
         return self._task is None
 
     def _read(self) -> None:
@@ -224,7 +221,7 @@ class _Connection(asyncio.Protocol):
         body = request.method != "HEAD"
         try:
             self._write(await self._server.handler(request), keeps=head.keeps, body=body)
-        except Exception as error:  # A bug in one answer ends neither the node nor the connection.
+        except Exception as error:  # A handler bug must not end the node or the connection.
             _LOG.error("http handler raised", method=request.method, path=request.path, exc_info=error)
             self._write(
                 problem(500, "INTERNAL", f"{type(error).__name__} while answering"), keeps=head.keeps, body=body
@@ -297,11 +294,11 @@ class HttpServer(Acceptor):
 
     @property
     def exposed(self) -> bool:
-        """Whether it is bound to an address that is not of this machine alone."""
+        """Whether it is bound to a non-loopback address."""
         return any(not ip_address(each.getsockname()[0].partition("%")[0]).is_loopback for each in self.sockets)
 
     async def close(self) -> None:
-        """Stop accepting and cut every connection. Bounded; may be called twice."""
+        """Stop accepting and abort every connection. Bounded and idempotent."""
         await super().close()
         connections = list(self._connections)
         for connection in connections:
@@ -310,7 +307,7 @@ class HttpServer(Acceptor):
 
     def entered(self, connection: _Connection) -> None:
         if len(self._connections) >= self._connections_max:
-            # An idle one goes first: whoever keeps sockets open must not keep a probe out.
+            # Evict an idle connection, so that open sockets cannot lock out health probes.
             victim = next((each for each in self._connections if each.idle), connection)
             self.log.warning("connection_limit_reached", port="http", limit=self._connections_max)
             victim.abort()

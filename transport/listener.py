@@ -1,8 +1,6 @@
-"""The client port of a node: frames to requests, answers to frames.
+"""The client port of a node. Requests and answers pass through in batches.
 
-The node gets a frame's requests as one list and gives back answers as lists; nothing here is done
-per request. A client that sends without reading is told BUSY at a bound of unanswered requests, and
-closed when it stops reading its answers: it can slow itself, not the node.
+A client gets BUSY when it has too many pending requests, and is disconnected if it stops reading.
 """
 
 from __future__ import annotations
@@ -22,16 +20,16 @@ from .server import AcceptedConnection, Port
 
 CONNECTIONS_MAX = 1024
 UNANSWERED_MAX = 16_384
-"""Requests of one connection that may wait for their answers; more are answered BUSY."""
+"""Pending requests per connection; further ones get BUSY."""
 UNREAD_BYTES_MAX = 16 * 1024 * 1024
-"""Answers of one connection that may wait to be read; above it, no further requests are read."""
+"""Buffered answers per connection; above this, no further requests are read."""
 STALLED_SWEEPS = 10
 """A connection above that limit is closed when its client reads nothing for this many sweeps."""
 RESULT_BYTES_PER_FRAME = 4 * 1024 * 1024
 SWEEP_S = 0.5
 HANDSHAKE_SWEEPS = 6
 SILENT_SWEEPS = 600
-"""A connection that says nothing for five minutes is closed; a client that waits pings."""
+"""Five minutes of silence close a connection. A waiting client pings."""
 
 _SUBMIT = int(FrameType.SUBMIT)
 _PROPOSE = int(FrameType.PROPOSE)
@@ -204,11 +202,7 @@ def _sendable(message: str) -> str:
 
 
 class ClientListener(Port):
-    """Accepts clients on ``listen`` and gives their requests to ``handler``.
-
-    ``node`` is what clients are told about this node. The limits are those of the constants above:
-    bytes, counts, and seconds between two sweeps.
-    """
+    """Accepts clients on ``listen`` and passes their requests to ``handler``."""
 
     def __init__(
         self,

@@ -1,16 +1,11 @@
-"""What waits for a peer that does not read as fast as it is sent to: two lanes, both bounded.
+"""Two bounded send queues for a slow peer.
 
-The *urgent* lane holds all messages but parts of snapshots. They may be lost but must not pile up: a
-heartbeat makes the one before it worthless, and when there is no room everything goes at once, because
-what remains after a gap would be refused anyway and the leader has to look again at what the peer
-holds.
+The urgent lane holds everything but snapshot chunks. On overflow it is dropped whole, because the peer would reject the
+entries after a gap anyway.
 
-The *bulk* lane holds one part of a snapshot. A part is written only when nothing urgent waits and the
-peer has *read* the part before it, which the answer to a ping behind that part tells. What a write
-returned for would not do: megabytes lie in the buffers of two kernels and of what is between them,
-and a heartbeat would have to wait behind all of them. So it never waits behind more than one part,
-however slow the peer. A newer part takes the place of one that waits; whoever sent
-that one sends it again.
+The bulk lane holds one chunk. A newer chunk replaces it, and the sender retransmits. A chunk is written only when
+nothing urgent is queued and a pong shows that the peer has read the previous one. Kernel buffers hold megabytes, so
+only this keeps a heartbeat from waiting behind more than one chunk.
 """
 
 from __future__ import annotations
@@ -19,7 +14,7 @@ from typing import Protocol
 
 
 class OutgoingQueue:
-    """Frames in order, at most ``bytes_max`` bytes and ``count_max`` of them. One larger frame alone fits."""
+    """A FIFO bounded by bytes and count. An empty queue accepts a frame of any size."""
 
     def __init__(self, *, bytes_max: int, count_max: int) -> None:
         self._bytes_max = bytes_max
@@ -32,11 +27,7 @@ class OutgoingQueue:
         return len(self._frames)
 
     def add(self, frame: bytes, *, heartbeat: bool) -> int:
-        """Queue a frame. Returns how many frames were dropped for want of room: 0, or all of them.
-
-        A heartbeat takes the place of a heartbeat directly before it. Between them nothing may stand:
-        order among the messages that carry entries is kept.
-        """
+        """Queue a frame, coalescing adjacent heartbeats. On overflow, drop all frames and return their number."""
         frames = self._frames
         if heartbeat and self._last_is_heartbeat:
             self.queued_bytes += len(frame) - len(frames[-1])
@@ -50,14 +41,14 @@ class OutgoingQueue:
         return 0
 
     def take(self) -> list[bytes]:
-        """Everything, in order; the queue is empty afterwards."""
+        """Remove and return all frames."""
         frames, self._frames = self._frames, []
         self.queued_bytes = 0
         self._last_is_heartbeat = False
         return frames
 
     def clear(self) -> int:
-        """Drop everything. Returns how many frames that were."""
+        """Drop all frames and return their number."""
         return len(self.take())
 
 
@@ -66,7 +57,7 @@ class Wire(Protocol):
 
     @property
     def full(self) -> bool:
-        """More waits to be taken by the operating system than should."""
+        """The write buffer is over its limit."""
 
     def write(self, frame: bytes) -> None: ...
 
@@ -74,44 +65,40 @@ class Wire(Protocol):
 
 
 class OutgoingLanes:
-    """Both lanes of one connection. Tell it of ``drained`` and ``ponged``."""
+    """Both lanes of one connection, which must forward ``drained`` and ``ponged``."""
 
     def __init__(self, wire: Wire, *, bytes_max: int, count_max: int) -> None:
         self._wire = wire
         self.urgent = OutgoingQueue(bytes_max=bytes_max, count_max=count_max)
         self._bulk: bytes | None = None
         self._unread_until = 0
-        """The number of the ping behind the part that was written last; 0 when it has been answered."""
+        """The number of the ping after the last chunk; 0 once it is answered."""
         self.pings = 0
-        """How many pings were sent, and the number of the last one."""
 
     def send(self, frame: bytes, *, heartbeat: bool) -> int:
-        """Write or queue an urgent frame. Returns how many were dropped for want of room: 0, or all of them."""
+        """Write or queue an urgent frame. Returns the number of frames dropped."""
         if not self._wire.full:
             self._wire.write(frame)
             return 0
         return self.urgent.add(frame, heartbeat=heartbeat)
 
     def send_bulk(self, frame: bytes) -> int:
-        """Write or keep a part of a snapshot. Returns how many were dropped: the one whose place it takes."""
+        """Write or queue a snapshot chunk. Returns 1 if it replaced a queued one."""
         dropped = int(self._bulk is not None)
         self._bulk = frame
         self._write_bulk()
         return dropped
 
     def ping(self) -> None:
-        """Ask the peer for a sign of life."""
         self.pings += 1
         self._wire.ping(self.pings)
 
     def drained(self) -> None:
-        """The wire takes more again."""
         for frame in self.urgent.take():
             self._wire.write(frame)
         self._write_bulk()
 
     def ponged(self, number: int) -> None:
-        """The peer has read all that was sent before this ping."""
         if self._unread_until and number >= self._unread_until:
             self._unread_until = 0
             self._write_bulk()
@@ -126,11 +113,10 @@ class OutgoingLanes:
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that wait in the lanes."""
         return self.urgent.queued_bytes + (0 if self._bulk is None else len(self._bulk))
 
     def clear(self) -> int:
-        """Drop everything that waits. Returns how many frames that were."""
+        """Drop all frames and return their number."""
         dropped = self.urgent.clear() + int(self._bulk is not None)
         self._bulk = None
         return dropped

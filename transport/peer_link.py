@@ -25,7 +25,7 @@ _log = get_logger("fencepost.transport")
 
 
 class PeerLimits(NamedTuple):
-    """The bounds of every peer link. Seconds, bytes, counts."""
+    """Limits of every peer link."""
 
     connect_timeout_s: float = 1.0
     """To resolve, connect and shake hands."""
@@ -35,16 +35,15 @@ class PeerLimits(NamedTuple):
     queue_bytes_max: int = 8 * 1024 * 1024
     queue_count_max: int = 1024
     write_buffer_bytes: int = 1024 * 1024
-    """Above this the operating system takes no more, and messages wait in the queue."""
+    """Above this, messages wait in the queue."""
     backoff_first_s: float = 0.05
     backoff_most_s: float = 1.0
     connections_max: int = 128
-    """On the peer port, handshakes under way included."""
+    """On the peer port, including unfinished handshakes."""
     handshake_sweeps: int = 6
-    """Ping intervals within which a stranger on the peer port must finish the handshake."""
+    """Ping intervals allowed for an incoming handshake."""
 
     def lanes(self, wire: Wire) -> OutgoingLanes:
-        """What waits for one connection."""
         return OutgoingLanes(wire, bytes_max=self.queue_bytes_max, count_max=self.queue_count_max)
 
 
@@ -53,11 +52,11 @@ class LinkStatus(NamedTuple):
 
     connected: bool
     client_address: str
-    """Where clients reach the peer, as it last said; empty when it never did."""
+    """The peer's last advertised client address, if any."""
     since_ns: int
     """Monotonic nanoseconds at which ``connected`` last changed."""
     dropped: int
-    """Messages that were not sent: no link, or no room."""
+    """Messages dropped while disconnected or on overflow."""
     queued_bytes: int
     last_error: str
 
@@ -70,15 +69,14 @@ class LinkOwner(Protocol):
         """Check the peer. Raises :class:`HandshakeRefused`."""
 
     def told(self, error: FencepostError) -> None:
-        """Why the peer does not let this node in."""
+        """The peer refused this node's handshake."""
 
     def link_broke(self, peer: str) -> None:
-        """What was sent to the peer may be lost."""
+        """Messages to the peer may have been lost."""
 
 
 class DialledConnection(OutgoingConnection):
-    """The outgoing connection of a link: after the handshake it carries this node's messages, and the
-    peer's where that has no link of its own."""
+    """Carries this node's messages, and the peer's if the peer has no link to this node."""
 
     def __init__(self, link: PeerLink) -> None:
         super().__init__(hello_to_peer(link.owner.node, link.peer), link.limits.write_buffer_bytes)
@@ -88,7 +86,7 @@ class DialledConnection(OutgoingConnection):
     def received(self, frame_type: int, body: Any) -> None:
         if self.ready.done():
             if frame_type not in MESSAGE_TYPES:
-                raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place on a dialled connection")
+                raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on a dialled connection")
             self._link.owner.handler.receive(self._link.peer, body)
             return
         self.handshake(frame_type, body, self._welcomed)
@@ -113,7 +111,7 @@ class DialledConnection(OutgoingConnection):
 
 
 class PeerLink:
-    """Sends to one peer. ``run`` is its task; everything else returns at once."""
+    """Sends to one peer without blocking. Starts dialling at once; the owner must watch ``task``."""
 
     def __init__(
         self,
@@ -132,9 +130,8 @@ class PeerLink:
         self.client_address = ""
         self.takes_clocks = False
         self.takes_digests = False
-        """The peer takes ``StateDigest``, by its last handshake."""
         self.connection: DialledConnection | None = None
-        """Usable: the handshake is done and the connection stands."""
+        """Set while connected, after the handshake."""
         self.dropped = 0
         self.last_error = ""
         self._now = now_ns
@@ -154,7 +151,7 @@ class PeerLink:
             self.owner.link_broke(self.peer)
 
     def send_bulk(self, frame: bytes) -> None:
-        """Send a part of a snapshot, behind everything else. Dropped when a newer one comes first."""
+        """Send a snapshot chunk at low priority."""
         connection = self.connection
         self.dropped += 1 if connection is None else connection.lanes.send_bulk(frame)
 
@@ -167,12 +164,11 @@ class PeerLink:
         if silent >= self.limits.missed_pings_max:
             connection.abort(f"{silent} pings in a row without an answer")
         elif not connection.full:
-            # A ping behind megabytes that do not leave would only be one more thing that waits.
+            # A ping would only add to a full buffer.
             connection.lanes.ping()
 
     def stop(self, why: str) -> DialledConnection | None:
-        """End the task. What was written still goes out: the connection, if there is one, is closing and
-        the caller's to sweep."""
+        """Cancel the task. Returns the connection that is still flushing, if any, which the caller must sweep."""
         connection, self.connection = self.connection, None
         self.task.cancel()
         if connection is not None:
@@ -182,17 +178,17 @@ class PeerLink:
         return connection
 
     def succeed(self, before: PeerLink) -> None:
-        """Go on where the link to the peer's former address ended."""
+        """Take over from the link to the peer's previous address."""
         self.client_address = before.client_address
         self.dropped = before.dropped
 
     def hurry(self) -> None:
-        """The peer has just dialled this node: it is there, so do not sit out the back-off."""
+        """Skip the backoff: the peer has just connected to this node."""
         if self.connection is None:
             self._hurry.set()
 
     async def run(self) -> None:
-        """Dial, stay connected, dial again, for ever. Ends by cancellation alone."""
+        """Connect and reconnect until cancelled."""
         try:
             while True:
                 self._hurry.clear()
@@ -206,7 +202,7 @@ class PeerLink:
                     self._failed(error)
                 else:
                     self._backoff.reset()
-                    # Shielded: whoever else waits for the end must not lose it with this task.
+                    # Cancelling this task must not cancel the future for other waiters.
                     await asyncio.shield(connection.over)
                     self._hurry.clear()
                 with suppress(TimeoutError):
@@ -227,7 +223,7 @@ class PeerLink:
     def _failed(self, error: BaseException) -> None:
         text = describe_failure(error)
         if text != self.last_error:
-            # Said once, not at every try of a peer that stays away.
+            # Log a repeated failure only once.
             next_step = error.next_step if isinstance(error, FencepostError) else ""
             say = _log.warning if isinstance(error, HandshakeRefused | FrameInvalid) else _log.info
             say("peer_not_reached", peer=self.peer, address=self.address, reason=text, next_step=next_step)

@@ -26,7 +26,7 @@ class ArrivalOwner(LinkOwner, Protocol):
 
 
 class PeerConnection(AcceptedConnection):
-    """A connection that a peer dialled: its messages to this node."""
+    """An incoming connection from a peer."""
 
     def __init__(self, server: Port, owner: ArrivalOwner, limits: PeerLimits) -> None:
         super().__init__(server)
@@ -34,12 +34,11 @@ class PeerConnection(AcceptedConnection):
         self._receive = owner.handler.receive
         self._limits = limits
         self._lanes: OutgoingLanes | None = None
-        """The way back; None as long as nothing was sent on it."""
+        """Created by the first send."""
         self.peer = ""
         self.client_address = ""
         self.takes_clocks = False
         self.takes_digests = False
-        """The peer takes ``StateDigest``."""
 
     def received(self, frame_type: int, body: Any) -> None:
         if self.known and frame_type in MESSAGE_TYPES:
@@ -47,7 +46,7 @@ class PeerConnection(AcceptedConnection):
         elif not self.known and frame_type == FrameType.HELLO:
             self._greet(body)
         else:
-            raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place on the peer port")
+            raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on the peer port")
 
     def _greet(self, hello: Hello) -> None:
         self.handshake(hello, self._owner.greeted, welcome_to_peer(self._owner.node))

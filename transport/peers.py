@@ -1,10 +1,7 @@
-"""The transport between nodes: every node dials every other, and sends on what it dialled.
+"""The transport between nodes.
 
-So there are two connections between two nodes, one for each direction; neither has to be agreed on,
-and each end finds out for itself whether it reaches the other. To a node that it does not dial, for
-want of its address, a node sends on the connection on which that one came, if it came.
-
-Whom to dial may change at any time (:meth:`PeerTransport.set_peers`).
+Each node dials every peer and sends on that connection, so nothing is negotiated and each end detects failures by
+itself. Without a peer's address, a node replies on the incoming connection.
 """
 
 from __future__ import annotations
@@ -32,12 +29,9 @@ from .server import Port
 class PeerTransport:
     """Sends and receives Raft messages (:class:`fencepost.raft.ports.Transport`).
 
-    ``listen`` and the values of ``peers`` are ``host:port``. ``known_instances`` are the instance ids
-    by which peers were met before, and ``remember_instance(node_id, instance_id)`` makes a new one
-    durable before the peer is admitted. ``on_failure`` hears of what ends the node: a
-    task that died, which is a bug (without it the event loop's exception handler hears of that), and a
-    disk that failed under ``remember_instance``. Raises :class:`ConfigurationError` when what is given
-    for a peer is not an address.
+    ``listen`` and the values of ``peers`` are ``host:port``; an invalid peer address raises
+    :class:`ConfigurationError`. For the instance arguments, see :class:`Acquaintances`. ``on_failure`` receives errors
+    that are fatal to the node, such as a crashed link task or a failed disk.
     """
 
     def __init__(
@@ -82,11 +76,11 @@ class PeerTransport:
         )
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []
-        """Connections to former peers, until what was written has gone out."""
+        """Connections to former peers that are still flushing."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._arrived: dict[str, PeerConnection] = {}
         self._turned_away: dict[str, AcknowledgedLost] = {}
-        """What a peer is to hear when it comes the next time."""
+        """The error for each peer's next handshake."""
         self._timer: asyncio.TimerHandle | None = None
         self._closing = False
         self._encoded: Message | None = None
@@ -94,11 +88,9 @@ class PeerTransport:
         self._heartbeat = False
 
     def send(self, to: str, message: Message) -> None:
-        """Queue a message for a peer. Never blocks; drops when there is no link or no room.
+        """Queue a message without blocking. It is dropped if the peer is disconnected or its queue is full.
 
-        The same message object sent to several peers is encoded once. A part of a snapshot goes behind
-        everything else, and a newer one takes the place of one that waits. Raises
-        :class:`TransportError` for a message that is larger than a frame may be.
+        A message sent to several peers is encoded once. Raises :class:`TransportError` if it exceeds the frame limit.
         """
         link = self._links.get(to)
         path: PeerLink | PeerConnection
@@ -113,10 +105,10 @@ class PeerTransport:
                 return
             path = arrived
         if type(message) is InstallSnapshot:
-            path.send_bulk(encode_message(message))  # For one peer, and too large to be kept here.
+            path.send_bulk(encode_message(message))  # Not cached: it is large and has one recipient.
             return
         if type(message) is StateDigest and not path.takes_digests:
-            return  # Of a version before these: it would take the frame for garbage.
+            return  # An older peer would reject the frame.
         if not path.takes_clocks and type(message) in (ClockQuery, ClockReading):
             if type(message) is ClockQuery:  # Answer for an older peer, so that the node does not wait for it.
                 self.handler.receive(to, ClockReading(message.sent_at, None))
@@ -128,10 +120,7 @@ class PeerTransport:
         path.send(self._frame, heartbeat=self._heartbeat)
 
     async def start(self) -> None:
-        """Listen, and begin to dial. Does not wait for any peer.
-
-        Raises :class:`ConfigurationError` when the listening address is not available.
-        """
+        """Listen and start dialling. Raises :class:`ConfigurationError` if the address is unavailable."""
         await self._port.start()
         for peer, address in self._addresses.items():
             self._dial(peer, address)
@@ -148,7 +137,7 @@ class PeerTransport:
         self._tasks.discard(task)
         if task.cancelled():
             return
-        # A link's task ends by cancellation alone: whatever else ends it must not go unseen.
+        # A link task only ends by cancellation; anything else is a bug.
         error = task.exception() or RuntimeError(f"{task.get_name()} ended")
         if self._on_failure is not None:
             self._on_failure(error)
@@ -177,7 +166,7 @@ class PeerTransport:
         for task in tasks:
             task.cancel()
         if tasks:
-            # They only abort their sockets; the bound is for what should not happen.
+            # They only abort their sockets; the timeout is a safeguard.
             await asyncio.wait(tasks, timeout=2.0)
         await self._port.close()
 
@@ -202,17 +191,14 @@ class PeerTransport:
         return "" if arrived is None else dialable(arrived.client_address, arrived.remote_address())
 
     def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None:
-        """Dial these from now on, and nobody else; ``addresses`` are ``host:port`` by node id.
+        """Replace the peers (node id to ``host:port``; this node is ignored). May be called before ``start``.
 
-        To be called on the event loop, whenever the members or their addresses change; also before
-        ``start``. This node itself may be among them. A peer whose address has changed is dialled anew,
-        and what was written to a peer that is gone still goes out; of both the handler is told that they
-        are unreachable. What is not an address at all is a peer that is down: its link says so.
+        Links to moved or removed peers are flushed, closed and reported unreachable. An invalid address counts as a
+        peer that is down.
 
-        ``retired`` are node ids that were removed permanently; they are refused in the handshake
-        (:class:`~.handshake.NotAMember`) until they are named again. Give those of the *committed*
-        configuration: one that is not may yet be undone, and a node that lags must not refuse a leader
-        over it. Without it, whoever leaves the list by this call counts as removed.
+        ``retired`` ids are refused in the handshake unless they are in ``addresses``. Take them from the committed
+        configuration: an uncommitted removal may be undone, and must not make a lagging node refuse its leader. By
+        default, every peer that this call drops is retired.
         """
         if self._closing:
             return
@@ -268,8 +254,7 @@ class PeerTransport:
             self._on_failure(error)
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
-        """Close the connections with a peer, and refuse it once with ``error`` when it dials again: by that it
-        hears why, and stops. The attempt after that is admitted."""
+        """Disconnect a peer and refuse its next handshake, only, with ``error``, which makes it stop."""
         self._turned_away[peer] = error
         link, arrived = self._links.get(peer), self._arrived.get(peer)
         if link is not None and link.connection is not None:

@@ -11,10 +11,7 @@ _INTERVAL_S = 10.0
 
 
 class RateLimitedLog:
-    """``warning`` logs an event at most once every ``interval_s``; the next line says how many it kept back.
-
-    A thousand idle or garbage connections must leave one line, not a full disk.
-    """
+    """Logs each event at most once per interval, with a count of the rest, so a flood cannot fill the disk."""
 
     def __init__(self, log: Any) -> None:
         self._log = log if log is not None else get_logger("fencepost.transport")

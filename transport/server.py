@@ -95,7 +95,7 @@ class Port(Acceptor):
 
     def entered(self, connection: AcceptedConnection) -> None:
         if self._timer is None:
-            # The system had accepted it before the port was closed: nobody else would ever close it.
+            # Accepted just before the port closed; nothing else would close it.
             connection.abort("this node is closing")
             return
         if len(self.connections) >= self._most:

@@ -36,7 +36,7 @@ REFUSALS: list[tuple[dict[str, Any], str]] = [
     ({"cluster_id": "cluster-b"}, "belongs to cluster 'cluster-b'"),
     ({"cluster_id": ""}, "belongs to cluster ''"),
     ({"incarnation": 2}, "incarnation 2"),
-    ({"node_id": "n1"}, "calls itself n1 too|n1 answers"),
+    ({"node_id": "n1"}, "also has the id n1|n1 answers"),
     ({"instance_id": "other"}, "disk was wiped or replaced"),
     ({"instance_id": ""}, "sent no instance"),
 ]
@@ -76,7 +76,7 @@ def test_refusals_of_a_peer_that_dials(changes: dict[str, Any], says: str) -> No
     assert caught.value.outcome is Outcome.REFUSED
 
 
-@pytest.mark.parametrize(("changes", "says"), [*REFUSALS, ({"node_id": "n9"}, "meant to reach n2, but n9 answers")])
+@pytest.mark.parametrize(("changes", "says"), [*REFUSALS, ({"node_id": "n9"}, "expected n2, but n9 answers")])
 def test_refusals_of_a_peer_that_answers(changes: dict[str, Any], says: str) -> None:
     welcome = msgspec.structs.replace(welcome_to_peer(N2), **changes)
     with pytest.raises(HandshakeRefused, match=says):

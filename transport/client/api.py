@@ -1,4 +1,4 @@
-"""The client of a fencepost cluster: finds the leader and keeps one operation id over all tries."""
+"""The asyncio client: finds the leader and retries under the same operation id."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ from .search import SWEEP_S
 
 
 class Client:
-    """Submits commands and asks questions. The tasks of one event loop share one connection to
-    the leader; another loop, thread or forked process gets its own.
+    """Submits commands and queries a cluster.
+
+    Tasks on one event loop share a connection to the leader. Each other loop, thread or forked process gets its own.
 
     ``endpoints`` are client addresses (``host:port``), one or more, of any nodes; the other members
     are learned from them. An empty ``cluster_id`` accepts any cluster. Times are in seconds. A connection with
@@ -36,8 +37,8 @@ class Client:
         async with Client(["127.0.0.1:7101", "127.0.0.1:7102"]) as client:
             answer = await client.submit(Command("op-1", "ledger", "credit", "", b"{}"))
 
-    Every method ends within its timeout. Errors are those of :mod:`fencepost.raft.core.errors`, and
-    each says whether the command may have been executed (docs/lifecycle.md).
+    Every request completes within its timeout, which defaults to ``timeout_s``. The ``outcome`` of an error says
+    whether the command may have been executed (docs/lifecycle.md).
     """
 
     def __init__(
@@ -74,28 +75,29 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """End every request (OutcomeUnknown for those that were sent) and connection. Bounded."""
+        """Close all connections. Pending requests fail, with :class:`OutcomeUnknown` if they were already sent."""
         await self._engines.close()
 
     @property
     def endpoints(self) -> list[str]:
-        """The addresses that were given and those that were learned."""
+        """The configured addresses, followed by the discovered ones."""
         return [endpoint.address for endpoint in self._engines.latest.endpoints]
 
     @property
     def reroutes(self) -> Reroutes:
-        """How often answers came from another node than before, and how long that took."""
+        """The number and duration of the failovers that this client has seen."""
         return self._engines.latest.reroutes
 
     async def submit(self, command: Command, *, wait: Wait = Wait.DONE, timeout_s: float | None = None) -> Answer:
-        """Submit a command under its operation id and wait as long as ``wait`` says.
+        """Submit a command and wait until it reaches the stage given by ``wait``.
 
-        The id may be a ``UUID``, and the payload a dict, list or dataclass, which is sent as canonical JSON.
-        The same id is used for every try on every node, so that it is executed once however often it
-        is sent. An answer whose ``code`` is COMMAND_FAILED says that it was executed to a definite
-        failure. Raises :class:`CommandInvalid` and :class:`OperationIdReused` (refused),
-        :class:`NoEndpoint`, :class:`NoLeader`, :class:`Busy`, :class:`LeadershipLost` (certainly not
-        executed) or :class:`OutcomeUnknown`.
+        The id may be a ``UUID``. The payload may be a dict, list or dataclass, which is sent as canonical JSON. Retries
+        reuse the operation id, so the cluster deduplicates them. A command that was executed and failed does not raise:
+        its answer has the ``code`` COMMAND_FAILED.
+
+        Raises :class:`CommandInvalid` or :class:`OperationIdReused` (refused); :class:`NoEndpoint`, :class:`NoLeader`,
+        :class:`Busy` or :class:`LeadershipLost` (not executed, safe to retry); or :class:`OutcomeUnknown` (may have
+        been executed: resubmit with the same id).
         """
         return await self._start(command, wait, timeout_s)
 
@@ -114,19 +116,18 @@ class Client:
         window: int = 256,
         timeout_s: float | None = None,
     ) -> AsyncIterator[tuple[Command, Answer | FencepostError]]:
-        """Submit many, ``window`` of them under way at a time, and yield each as it ends.
+        """Submit up to ``window`` commands at a time. Yields ``(command, answer or error)`` in completion order.
 
-        A command that fails is yielded with its error and does not stop the others. Leaving the loop
-        early gives up waiting for those under way; they may still be executed.
+        An error does not stop the other commands. ``timeout_s`` applies to each command. If you leave the loop early,
+        commands in flight may still be executed.
         """
         return submit_window(lambda command: self._start(command, wait, timeout_s), commands, window=window)
 
     async def propose(self, data: bytes, *, timeout_s: float | None = None) -> Answer:
-        """Append ``data`` to the log as an entry of the embedder's own state machine.
+        """Append ``data`` to the log, for the application's own state machine.
 
-        It has no id by which a second try would be recognised, so it is tried again only after a
-        definite "not executed"; else :class:`OutcomeUnknown` comes at once.
-        Raises :class:`CommandInvalid`, before anything is sent, for more than 1 MiB.
+        Proposals have no id and cannot be deduplicated. They are retried only if definitely not executed; otherwise
+        :class:`OutcomeUnknown` is raised at once. More than 1 MiB raises :class:`CommandInvalid` before sending.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         return await self._engines.current().start(int(Wait.DONE), _checked_proposal(data), "", limit_s)
@@ -182,11 +183,11 @@ class Client:
         timeout_s: float | None = None,
         idempotent: bool = True,
     ) -> Any:
-        """Ask one node: ``endpoint`` if given, the leader if ``leader``, else the first that answers.
+        """Call ``method`` and return the reply: on ``endpoint`` if given, on the leader if ``leader``, otherwise on the
+        first node that answers.
 
-        Returns the body of its reply. Raises the node's own error, :class:`NoEndpoint`,
-        :class:`NoLeader`, or, for a call that is not ``idempotent`` and may have been executed,
-        :class:`OutcomeUnknown`.
+        Raises the node's error, :class:`NoEndpoint` or :class:`NoLeader`. A call that is not ``idempotent`` raises
+        :class:`OutcomeUnknown` if it was sent and not answered.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         call = Call(self._engines.current(), method, parameters, limit_s, idempotent, writes=not idempotent)
@@ -197,9 +198,9 @@ class Client:
     async def call_all(
         self, method: str, parameters: dict[str, Any], *, timeout_s: float | None = None, discover: bool = False
     ) -> dict[str, Any | FencepostError]:
-        """Ask every endpoint that was given, side by side: its body or its error, by address.
+        """Call ``method`` on all configured endpoints concurrently. Returns each reply or error by address.
 
-        ``discover`` adds every other member that they name and that answers.
+        With ``discover``, the replies of the other cluster members are included.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         return await call_each(self._engines.current(), method, parameters, limit_s, discover)

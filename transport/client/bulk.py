@@ -1,4 +1,4 @@
-"""Many submissions through a window: bounded memory, no task for each, results as they end."""
+"""Submits many commands through a bounded window, without a task per command."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Questions to nodes: one, the leader, the first that answers, or all of them.
-
-Seldom and not hot, so they are plain coroutines over the engine's links.
-"""
+"""Calls to one node, the leader, any node or all nodes. Not on the hot path."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The endpoints a client knows, and its guess which of them leads."""
+"""The endpoints that a client knows, and the presumed leader."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from ...raft.core.errors import Busy, FencepostError, HandshakeRefused
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
-"""Given and learned ones together: hints come from outside, so they are bounded."""
+"""Includes discovered endpoints: hints are outside input and need a bound."""
 
 
 class Endpoints:
-    """Those that were given, in their order, then those that were learned from the cluster."""
+    """The configured endpoints in order, then the discovered ones."""
 
     def __init__(self, addresses: Sequence[str], options: ClientOptions) -> None:
         self._options = options
@@ -20,13 +20,13 @@ class Endpoints:
         self.named: Endpoint | None = None
         """The leader according to the last node that answered."""
         self.target = next(iter(self._by_address.values()))
-        """The endpoint that is thought to lead."""
+        """The presumed leader."""
 
     def __iter__(self) -> Iterator[Endpoint]:
         return iter(list(self._by_address.values()))
 
     def at(self, address: str) -> Endpoint | None:
-        """The endpoint of an address, learned if need be; None for what is not an address."""
+        """Find or add an endpoint. None if the address is invalid or the table is full."""
         endpoint = self._by_address.get(address)
         if endpoint is None and len(self._by_address) < ENDPOINTS_MAX:
             try:
@@ -80,7 +80,7 @@ class Endpoints:
         return endpoints[at:] + endpoints[:at]
 
     def move_on_from(self, endpoint: Endpoint) -> None:
-        """Stop taking ``endpoint`` for the leader."""
+        """If ``endpoint`` is the target, advance to the next one."""
         if endpoint is self.target:
             order = self.rotation()
             self.target = order[1 % len(order)]

@@ -1,19 +1,14 @@
-"""Requests under way: where they are sent, what an answer does to them, and when they are given up.
+"""Sends, retries and expires the requests of a client.
 
-One engine serves every submitter of a client. A request is a slot in a table and a future; there is
-no task, lock or timer for it. What was asked in one loop turn leaves in one frame, and one sweep
-looks at deadlines and at silence.
+A request is a table entry and a future, with no task, lock or timer. Requests from one loop iteration share a frame,
+and one periodic sweep checks deadlines and silent links. See docs/lifecycle.md::
 
-What may happen to a request (docs/lifecycle.md)::
-
-    done, refused           the future ends
-    retry                   certainly not executed: asked again, with the same id
-    unknown, or the link    a submission is asked again with the same id, and from now on only a
-    was lost after sending  definite answer or OutcomeUnknown can end it; a proposal has no id to
-                            be recognised by, so it ends with OutcomeUnknown at once
-    late, and another node  a submission is sent there too, with the same id; a proposal waits
-    leads
-    deadline                OutcomeUnknown if it may have been executed, else what kept it
+    done, refused         the future completes
+    retry                 not executed: resent
+    unknown, link lost    a submission is resent, and now ends only with a definite answer or OutcomeUnknown;
+                          a proposal cannot be deduplicated and fails with OutcomeUnknown
+    late, with new leader a submission is sent to the new leader too; a proposal waits
+    deadline              OutcomeUnknown if it may have been executed, otherwise the cause of the delay
 """
 
 from __future__ import annotations
@@ -58,10 +53,10 @@ class Engine:
         self._wake_alarm = Alarm(self._now, self._wake)
         self._sweep_alarm = Alarm(self._now, self._sweep)
         self._look_at_ns = 0
-        """When links are looked at next; a sweep may come earlier for a deadline."""
+        """The next link check. A deadline may trigger a sweep before then."""
         self.reroutes = Reroutes()
         self._incarnation = 0
-        """The highest in which the cluster was met."""
+        """The highest cluster incarnation seen."""
         self.search = LeaderSearch(addresses, self, options, self._wake_alarm)
         self.endpoints = self.search.endpoints
 
@@ -72,7 +67,7 @@ class Engine:
         self._incarnation = other._incarnation
 
     def start(self, wait: int, data: bytes, operation_id: str, timeout_s: float) -> asyncio.Future[Answer]:
-        """Send a request; the future ends with its answer or an error, within the timeout (seconds)."""
+        """Queue a request: a proposal if ``operation_id`` is empty. The future completes within the timeout."""
         if self.closed:
             raise closed_error()
         loop = self._loop
@@ -93,17 +88,16 @@ class Engine:
 
     @property
     def waiting(self) -> bool:
-        """There is something to send."""
         return bool(self._waiting)
 
     def may_send(self) -> None:
-        """Look at what waits, once the loop turns."""
+        """Schedule a flush."""
         if not self._flush_scheduled and self._waiting and self._loop is not None and not self.closed:
             self._flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Send what waits to the endpoint that is thought to lead, or look for one."""
+        """Send queued requests to the presumed leader, or search for one."""
         self._flush_scheduled = False
         if self.closed or not self._waiting:
             return
@@ -128,7 +122,7 @@ class Engine:
                 submits.append(SubmitRequest(request.request_id, request.wait, request.data))
             size += len(request.data)
             if size >= BATCH_BYTES_MAX:
-                # Large payloads leave in several frames, and no more of them than the link takes.
+                # Split large batches, checking for backpressure between frames.
                 self._waiting = waiting[at + 1 :] + self._waiting
                 self.may_send()
                 break
@@ -170,7 +164,7 @@ class Engine:
         self.may_send()
 
     def _maybe_executed(self, request: Request, why: str) -> None:
-        """It was sent and no answer will come from there any more."""
+        """Handle a sent request whose answer will not arrive."""
         request.link = None
         request.uncertain = True
         request.why = why
@@ -238,7 +232,7 @@ class Engine:
         self._flush()
 
     def _watch(self, at_ns: int) -> None:
-        """Sweep at ``at_ns`` at the latest, and look at links in the usual interval."""
+        """Sweep no later than ``at_ns``, keeping the regular interval for link checks."""
         if self._sweep_alarm.at_ns == NEVER:
             self._look_at_ns = self._now() + int(self._options.sweep_s * _S)
         self._sweep_alarm.set(min(at_ns, self._look_at_ns))
@@ -282,7 +276,6 @@ class Engine:
                     self._fail(request, no_endpoint(f"for {self._options.unreachable_after_s:g} s", self.endpoints))
 
     def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
-        """Send a call on a live link. The future ends with its body, its error, or LinkLost."""
         self._last_id = request_id = self._last_id + 1
         future = link.call(request_id, method, parameters)
         self._watch(NEVER)
@@ -292,15 +285,15 @@ class Engine:
         self._table.pop(request.request_id, None)
         if not request.future.done():
             request.future.set_exception(error)
-        # What is left of it in ``_waiting`` and ``_delayed`` is passed over: its future is done.
+        # Its entries in the queues are skipped, because its future is done.
 
     async def close(self) -> None:
-        """End every request and every connection. Bounded."""
+        """Fail all requests and close all connections."""
         if ending := self.abort():
             await asyncio.wait(ending, timeout=1.0)
 
     def abort(self) -> list[asyncio.Future[Any]]:
-        """Close without waiting. Returns what is still ending."""
+        """Close without waiting. Returns futures for the connections that are still closing."""
         if self.closed:
             return []
         self.closed = True

@@ -1,4 +1,4 @@
-"""A client's side of one connection, and what it knows about the endpoint behind it."""
+"""A client's connection to a node, and the state of each endpoint."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ..handshake import hello_of_client
 _ANSWER = int(FrameType.ANSWER)
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
-"""Requests that may wait for a node to read them before more are held back."""
+"""The write buffer size above which requests stay queued."""
 
 
 class ClientOptions(NamedTuple):
@@ -65,10 +65,9 @@ class ClientLink(OutgoingConnection):
         self._owner = owner
         self.cluster_id = cluster_id
         self.outstanding = 0
-        """Requests and calls sent here and not answered: silence matters only while there are some."""
+        """Unanswered requests and calls. Silence counts only while there are some."""
         self.calls: dict[int, asyncio.Future[Any]] = {}
         self.incarnation = 0
-        """Of the cluster that the node belongs to."""
         self.to_follower = False
         """The node last said that it is not the leader."""
         self.leader_term = 0
@@ -82,7 +81,7 @@ class ClientLink(OutgoingConnection):
         elif frame_type in (FrameType.REPLY, FrameType.REPLY_ERROR):
             self._replied(frame_type, body)
         else:
-            raise FrameInvalid(f"a {FrameType(frame_type).name} frame out of place")
+            raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame")
 
     def _welcomed(self, welcome: Welcome) -> None:
         self._owner.welcomed(self, welcome)
@@ -100,7 +99,7 @@ class ClientLink(OutgoingConnection):
             future.set_exception(error_of(body.error))
 
     def call(self, request_id: int, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
-        """Ask the node. The future ends with the body of the reply, its error, or :class:`LinkLost`."""
+        """The future yields the reply, or raises the node's error or :class:`LinkLost`."""
         frame = encode_call(request_id, method, parameters)
         if len(frame) > BODY_BYTES_MAX:
             raise CommandInvalid(f"a {method} call of {len(frame)} bytes; the limit is {BODY_BYTES_MAX} bytes")
@@ -136,7 +135,7 @@ class ClientLink(OutgoingConnection):
 
 
 class Endpoint:
-    """One address of the cluster: its link, if there is one, and what it last said."""
+    """One address of the cluster, with its link and last known state."""
 
     def __init__(self, address: str, options: ClientOptions, *, listed: bool) -> None:
         parse_address(address)
@@ -145,14 +144,14 @@ class Endpoint:
         """Given by the user, rather than learned from an answer."""
         self.link: ClientLink | None = None
         self.said = "not tried"
-        """One line for ``tried``: what this endpoint answered last."""
+        """The last response or failure, for ``tried``."""
         self.refusal: HandshakeRefused | None = None
         self.busy: Busy | None = None
         """Set if the node refused the last connection for lack of capacity."""
         self.failures = 0
         self.node_id = ""
         self.not_before_ns = 0
-        """Not worth connecting to, nor believing a hint about, before this time."""
+        """Until this time, do not reconnect or follow hints to this endpoint."""
         self.attempt_since_ns = 0
         self.probed_term: object = None
         """The term of the status that ``said`` comes from."""
@@ -172,8 +171,7 @@ class Endpoint:
     def connect(
         self, owner: LinkOwner, finished: Callable[[Endpoint, BaseException | None], None]
     ) -> asyncio.Task[ClientLink]:
-        """The attempt to connect that is under way, or a new one. ``finished`` is told of its end,
-        before anyone who waits for the task."""
+        """Start or join a connection attempt. ``finished`` runs before any waiter on the task."""
         if self._attempt is not None:
             return self._attempt
         options = self._options
@@ -209,7 +207,7 @@ class Endpoint:
         self.not_before_ns = self._options.now_ns() + int(self.backoff.next_s() * 1e9)
 
     def abort(self) -> list[asyncio.Future[Any]]:
-        """End the attempt and the link. Returns what to wait for; none of it depends on the other end."""
+        """Abort the attempt and the link. The returned futures complete without the remote end."""
         ending: list[asyncio.Future[Any]] = []
         if self._attempt is not None:
             self._attempt.cancel()

@@ -1,4 +1,4 @@
-"""One request of a client while it is under way, and the errors it may end with."""
+"""A pending client request, and the errors it can fail with."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .endpoints import Endpoints
 from .link import ClientLink
 
 LAST_TRY_S = 0.25
-"""A request that was told "not now" is not tried again when less than this is left, or a fifth."""
+"""No retry starts this close to the deadline. Capped at a fifth of the timeout."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,8 +52,7 @@ class Request:
 
 
 def too_late(request: Request, now_ns: int) -> bool:
-    """Not again so shortly before the deadline: the answer might not come in time, and what is certain
-    now (not executed) would become unknown."""
+    """A retry just before the deadline could turn "not executed" into an unknown outcome."""
     last_s = min(LAST_TRY_S, request.timeout_s / 5)
     return not request.uncertain and now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
 
@@ -63,7 +62,7 @@ def closed_error() -> TransportError:
 
 
 def failure_of(request: Request, tried: Sequence[str]) -> OutcomeUnknown:
-    """The end of a request that may have been executed."""
+    """The error for a request that may have been executed."""
     if request.why:
         why = request.why
     elif request.link is not None:
@@ -92,7 +91,7 @@ def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError
 
 
 def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
-    """The error of a request whose deadline has passed: what is known of it, and what kept it."""
+    """The error for a request that timed out."""
     tried = endpoints.tried()
     if request.uncertain or request.link is not None:
         return failure_of(request, tried)
@@ -103,7 +102,7 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
         return Busy(
             f"the cluster was too busy to accept it {within}, so nothing was committed; safe to retry",
             tried=tried,
-            next_step="send less at once, or allow more time",
+            next_step="send fewer requests at once, or allow more time",
         )
     kind: type[ClientError] = LeadershipLost if request.last_code == "LEADERSHIP_LOST" else NoLeader
     return endpoints.overload() or kind(
@@ -114,7 +113,7 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
 
 
 def closing_of(request: Request, tried: Sequence[str]) -> FencepostError:
-    """The error of a request that the end of its client cuts short."""
+    """The error for a request that is pending when the client closes."""
     if request.uncertain or request.link is not None:
         request.why = request.why or "the client was closed before the answer came"
         return failure_of(request, tried)
@@ -132,7 +131,7 @@ def no_endpoint(
 
 
 def last_leader_of(status: dict[str, Any]) -> str:
-    """What a node without a leader says of the last one, for a person."""
+    """Describe the last leader known to a leaderless node."""
     last = status.get("last_leader")
     if not isinstance(last, dict) or not isinstance(last.get("heard_s_ago"), int | float):
         return "no leader known"

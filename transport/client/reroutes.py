@@ -1,15 +1,13 @@
-"""The pause that a client sees when the leader changes: the one stage of a failover that no node can see."""
+"""Failover time as a client sees it, which no node can measure."""
 
 from __future__ import annotations
 
 
 class Reroutes:
-    """How often the answers of a client came from another node than before, and for how long there was none.
+    """Counts and times changes of the answering node.
 
-    The time runs from the last answer of the node before, or from when the request was made that is answered first
-    then, if that is later, to that answer. So it holds everything that a client feels:
-    detection, election, activation, and its own way to the new leader. A client that asks for nothing meanwhile
-    counts nothing of it.
+    A gap starts at the old node's last answer or at the next request, whichever is later, and ends at the new node's
+    first answer. It covers detection, election, activation and the search for the leader, but no idle time.
     """
 
     __slots__ = ("_answered_ns", "_served_by", "count", "last_s", "longest_s")
@@ -22,7 +20,7 @@ class Reroutes:
         self._answered_ns = 0
 
     def answered(self, by: object, asked_ns: int, now_ns: int) -> None:
-        """``by`` has executed requests; ``asked_ns`` is when the first of it was asked for (monotonic)."""
+        """Record answers from ``by``. ``asked_ns`` is the monotonic start time of the first request."""
         if by != self._served_by:
             if self._served_by is not None:
                 self.last_s = max(now_ns - max(self._answered_ns, asked_ns), 0) / 1e9

@@ -21,10 +21,9 @@ from .requests import last_leader_of
 
 SWEEP_S = 0.25
 SILENT_SWEEPS = 4
-"""A link that owes answers and gives no byte for so many sweeps (a second) is given up. Its node may
-be stopped with its sockets open, and only silence tells."""
+"""A link with pending requests is dropped after this many silent sweeps: a paused node keeps its sockets open."""
 HEDGE_S = 0.3
-"""When a connect takes longer, the next endpoint is tried beside it."""
+"""If connecting takes longer, the next endpoint is tried in parallel."""
 LATE_SWEEPS = 4
 """After so many sweeps without an answer to a request, the client checks that its node still leads."""
 PROBE_PAUSE_S = 0.1
@@ -44,19 +43,19 @@ class SearchOwner(LinkOwner, Protocol):
 
     @property
     def waiting(self) -> bool:
-        """There is something to send."""
+        """Whether requests are queued."""
 
     def leader_confirmed(self, link: ClientLink) -> None:
-        """This node leads and hears a quorum: what is late elsewhere can be asked here."""
+        """This node is a confirmed leader: resend overdue requests to it."""
 
     def refused_by_all(self) -> None:
-        """Every endpoint says that this client does not belong there: waiting will not change it."""
+        """Every endpoint refused the handshake, so waiting is pointless."""
 
     def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]: ...
 
 
 class LeaderSearch:
-    """The endpoints, and the guess which of them leads. ``wake`` is set to when it is worth asking again."""
+    """Tracks the presumed leader. Sets ``wake`` to the time of the next attempt."""
 
     def __init__(self, addresses: Sequence[str], owner: SearchOwner, options: ClientOptions, wake: Alarm) -> None:
         self._owner = owner
@@ -75,7 +74,7 @@ class LeaderSearch:
         self._found: asyncio.Future[Endpoint] | None = None
 
     def link(self) -> ClientLink | None:
-        """The link of the endpoint that is thought to lead, or None while one is looked for."""
+        """The link to the presumed leader, or None during the search."""
         link = self.endpoints.target.link
         if link is None or self._hold_until_ns:
             now = self._now()
@@ -110,7 +109,7 @@ class LeaderSearch:
             self._wake_alarm.set(min(later))
 
     def connect(self, endpoint: Endpoint) -> asyncio.Task[ClientLink]:
-        """Connect, whatever the endpoint's back-off says; joins an attempt that is under way."""
+        """Start or join a connection attempt, ignoring backoff."""
         return endpoint.connect(self._owner, self._connected)
 
     def _connected(self, endpoint: Endpoint, error: BaseException | None) -> None:
@@ -145,13 +144,13 @@ class LeaderSearch:
         return True
 
     def sweep_links(self, sweep_s: float) -> None:
-        """One interval of ``sweep_s`` seconds has passed: give up what has been silent for too long."""
+        """Ping silent links, and drop those that stay silent."""
         for endpoint in self.endpoints:
             link = endpoint.link
             if link is None:
                 continue
             if link.outstanding <= 0:
-                link.heard = True  # It owes nothing; its silence means nothing.
+                link.heard = True  # An idle link may be silent.
             silent = link.sweep()
             if silent >= SILENT_SWEEPS:
                 link.abort(f"no answer for {sweep_s * SILENT_SWEEPS:g} s")
@@ -168,7 +167,7 @@ class LeaderSearch:
         return any(endpoint.link is not None and endpoint.link.outstanding for endpoint in self.endpoints)
 
     def executed_by(self, endpoint: Endpoint, now: int) -> None:
-        """It executed something: if it is the target, the search has found what it looked for."""
+        """A successful answer from the target ends the search."""
         if endpoint is self.endpoints.target:
             self._redirects = 0
             self._leaderless_sweeps = 0
@@ -189,7 +188,7 @@ class LeaderSearch:
         endpoint, hint = link.endpoint, answer.detail
         link.to_follower = True
         self._refresh_at_ns = 0
-        if endpoint.probed_term != answer.term:  # What it said when asked for its status tells more.
+        if endpoint.probed_term != answer.term:  # Keep the more detailed text from a probe.
             term = f" in term {answer.term}" if answer.term else ""
             endpoint.said = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
         if endpoint is not self.endpoints.target or self._hold_until_ns:
@@ -208,7 +207,7 @@ class LeaderSearch:
                 return
         else:
             self.endpoints.move_on_from(endpoint)
-        # Nobody leads, or they name one another: an election is under way. Ask again, but not in a storm.
+        # No leader, or circular hints: an election is in progress. Pause before retrying.
         self._hold_until_ns = now + int(jittered_s(self._randomness, 0.05, 0.2) * _S)
 
     async def leader(self) -> Endpoint | None:

@@ -72,7 +72,7 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """End this process's requests (OutcomeUnknown for those that were sent), connections and thread. Bounded."""
+        """Close this process's connections and thread. Requests already sent raise :class:`OutcomeUnknown`."""
         worker = self._worker()
         worker.stop()
         if worker.is_alive():
@@ -80,7 +80,7 @@ class SyncClient:
 
     @property
     def endpoints(self) -> list[str]:
-        """The addresses that were given and those that were learned."""
+        """The configured addresses, followed by the discovered ones."""
         return self._client.endpoints
 
     submit = _blocking(Client.submit)
@@ -151,7 +151,7 @@ class _Worker(threading.Thread):
                 self._loop = asyncio.SelectorEventLoop()
                 try:
                     self.start()
-                except RuntimeError:  # No thread to be had; the next request tries again.
+                except RuntimeError:  # Out of threads; the next request tries again.
                     self._loop.close()
                     self._loop = None
                     raise
