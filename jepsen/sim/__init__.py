@@ -1,5 +1,5 @@
-"""Whole clusters in one process, on virtual time, under one seed, with every fault.
+"""Whole clusters in one process, on virtual time, with fault injection.
 
-Everything of a node is real but what surrounds it: its process, clock, network, disk and the outside
-resources. The seed is the bug report: the same seed gives the same run, event for event.
+Nodes run the shipped code; processes, clocks, network, disks and resources are simulated. The same seed gives the same
+run, event for event.
 """

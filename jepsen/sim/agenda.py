@@ -1,7 +1,4 @@
-"""Virtual time: what is to happen, in order, and a clock that jumps from one event to the next.
-
-Nothing waits. An hour of simulated time costs as much as what happens in it.
-"""
+"""The event queue. Virtual time jumps from one event to the next."""
 
 from __future__ import annotations
 
@@ -17,23 +14,18 @@ if TYPE_CHECKING:
     from .loop import SimLoop
 
 SPINS_MAX = 1_000_000
-"""Callbacks at one moment; a world that makes more is in a busy loop."""
+"""More callbacks at one instant count as a busy loop."""
 
 
 class Handle(asyncio.TimerHandle):
-    """A callback that runs in a thread of a process, now or later, unless it is cancelled.
+    """A scheduled callback. Skips the base class's constructor, which is slow because it copies the context."""
 
-    ``asyncio.TimerHandle`` by interface only: what the base class prepares for each one (a copied
-    context, a place for a traceback) costs more than all of this.
-    """
-
-    __slots__ = ("arguments", "callback", "due_ns", "loop")
+    __slots__ = ("arguments", "callback", "loop")
 
     def __init__(self, loop: SimLoop, callback: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         self.loop = loop
         self.callback: Callable[..., object] | None = callback
         self.arguments = arguments
-        self.due_ns = 0
 
     def cancel(self) -> None:
         self.callback = None
@@ -42,37 +34,26 @@ class Handle(asyncio.TimerHandle):
     def cancelled(self) -> bool:
         return self.callback is None
 
-    def when(self) -> float:
-        return self.due_ns / 1e9
-
     def __repr__(self) -> str:
-        return f"<Handle {self.callback} at {self.due_ns}>"
+        return f"<Handle {self.callback}>"
 
 
 class Agenda:
-    """The clock of the world and everything that is still to happen. All times are nanoseconds.
-
-    What has the same time happens in the order in which it was put down.
-    """
+    """Events with the same time run in the order they were scheduled."""
 
     def __init__(self) -> None:
         self.now_ns = 0
         self.ready: deque[Handle] = deque()
-        """What runs before time goes on."""
+        """Callbacks that run before time advances."""
         self.heap: list[tuple[int, int, Handle]] = []
-        """What runs later: (time, order, what)."""
+        """(time, order, callback) of future events."""
         self.last_order = 0
         """How many events were scheduled so far."""
         self.events_max = 1 << 62
         """A run with more events counts as endless."""
 
-    @staticmethod
-    def running() -> asyncio.AbstractEventLoop | None:
-        """The thread that runs at this moment."""
-        return asyncio._get_running_loop()
-
     def put(self, when_ns: int, handle: Handle) -> None:
-        """Let ``handle`` run at ``when_ns``, or now if that is over."""
+        """Schedule ``handle`` for ``when_ns``, or for now if that has passed."""
         self.last_order += 1
         if self.last_order > self.events_max:
             raise Endless(f"more than {self.events_max:,} events")
@@ -86,7 +67,7 @@ class Agenda:
                 try:
                     return self._run_on(end_ns, holds)
                 except ProcessEnded:
-                    pass  # That process is dead; the others go on.
+                    pass  # That process is dead; the others continue.
         finally:
             asyncio._set_running_loop(previous)
 
@@ -130,7 +111,4 @@ class Endless(BaseException):
 
 
 class ProcessEnded(BaseException):
-    """The process that was running has come to its end in the middle of what it did, and does no more.
-
-    Not an Exception: nothing in a process can catch its own SIGKILL.
-    """
+    """Unwinds a process killed during a callback. Not an Exception, because SIGKILL cannot be caught."""

@@ -1,8 +1,4 @@
-"""A connection that carries bytes: the real frames, damaged on their way, and the real decoder.
-
-What was damaged must be refused, by the checksum or before; then the connection is of no use. What
-comes out before that is what was sent, or the run fails: no damage may ever make another message.
-"""
+"""Corrupted frames, fed to the real decoder. It must reject them and never yield a message that was not sent."""
 
 from __future__ import annotations
 
@@ -17,7 +13,7 @@ from .violation import Violation
 
 
 def round_trip(message: Message) -> Message:
-    """The message as the other end reads it. Raises :class:`Violation` if that is another one."""
+    """Encode and decode a message. Raises :class:`Violation` if that changes it."""
     decoder = FrameDecoder(BODY_BYTES_MAX)
     frames = decoder.feed(encode_message(message))
     if decoder.failure is not None or len(frames) != 1 or decoder.held_bytes:
@@ -46,18 +42,15 @@ def damaged(frame: bytes, chance: Random) -> bytes:
 
 
 class ByteStream:
-    """The receiving end of such a connection."""
+    """The receiving end of a connection."""
 
     def __init__(self) -> None:
         self._decoder = FrameDecoder(BODY_BYTES_MAX)
         self._sent: deque[Message] = deque()
-        """Intact messages that have not come out yet, in order."""
+        """Intact messages not yet decoded, in order."""
 
     def feed(self, data: bytes, message: Message | None) -> list[Message]:
-        """Bytes arrive: those of ``message``, or damaged ones (None). What comes out of them.
-
-        Raises :class:`FrameInvalid` when the stream is refused.
-        """
+        """Decode the bytes of ``message`` (None: corrupted bytes). Raises :class:`FrameInvalid` on rejection."""
         if message is not None:
             self._sent.append(message)
         read = []
@@ -67,7 +60,7 @@ class ByteStream:
             except FrameInvalid as error:
                 raise Violation(f"a frame passed its checksum and cannot be read: {error}") from error
             if not self._sent or found != self._sent[0]:
-                raise Violation(f"damage made a message: {found} where {list(self._sent)[:2]} was sent")
+                raise Violation(f"corruption produced a message: {found}, but {list(self._sent)[:2]} was sent")
             self._sent.popleft()
             read.append(found)
         if self._decoder.failure is not None:

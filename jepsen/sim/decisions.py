@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from ...raft.core.options import SECOND
 from ...raft.outbox.operation import FINAL, Operation, OperationState
 from .clients import Client
-from .jobs import Job
 from .streams import stream
 
 if TYPE_CHECKING:
@@ -18,48 +17,28 @@ if TYPE_CHECKING:
     from .world import World
 
 PAUSE_NS = 1500 * SECOND // 1000
-"""Between two looks, on average."""
-PATIENCE_NS = 60 * SECOND
-"""Of cluster time since a command went in doubt. No request is on its way for longer."""
+"""The mean time between two decisions."""
+RESOLVE_AFTER_NS = 60 * SECOND
+"""How long a command must have been in doubt, in cluster time. No request is in flight for longer."""
 
 
 class Decisions:
-    """Runs from :meth:`start` until :meth:`stop`."""
-
     def __init__(self, world: World) -> None:
         self._world = world
         self.client = Client(world, "operator")
-        self.jobs: list[Job] = []
         self._random = stream(world.seed, "decisions").random
-        self._shift = 0
 
-    def start(self) -> None:
-        self._shift += 1
-        self._wait(self._shift)
+    def pause_ns(self) -> int:
+        return int(2 * PAUSE_NS * self._random())
 
-    def stop(self) -> None:
-        self._shift += 1
-
-    @property
-    def at_rest(self) -> bool:
-        return self.client.job is None
-
-    def _wait(self, shift: int) -> None:
-        self._world.outside.call_after_ns(int(2 * PAUSE_NS * self._random()), self._look, shift)
-
-    def _look(self, shift: int) -> None:
-        if shift != self._shift:
-            return
+    def act(self) -> None:
         leader = self._world.leader()
-        if leader is not None and self.client.job is None:
-            decided = self._decide(leader)
-            if decided is not None:
-                method, parameters = decided
-                self.jobs.append(self.client.call(method, timeout_s=3.0, **parameters))
-        self._wait(shift)
+        if leader is not None and self.client.job is None and (decided := self._decide(leader)):
+            method, parameters = decided
+            self.client.call(method, timeout_s=3.0, **parameters)
 
     def _decide(self, leader: SimNode) -> tuple[str, dict[str, Any]] | None:
-        """About the youngest commands most of the time: they are the ones that move."""
+        """Pick among the most recent commands, which are the ones still changing state."""
         operations = [each for each in leader.machine.in_order[-60:] if each.state not in FINAL]
         if not operations:
             return None
@@ -79,11 +58,11 @@ class Decisions:
 
     def _resolve(self, leader: SimNode, operation: Operation) -> tuple[str, dict[str, Any]] | None:
         since_ns = leader.loop.cluster_time_ns() - operation.history[-1].time_ns
-        if operation.resource not in self._world.resources or since_ns < PATIENCE_NS:
+        if operation.resource not in self._world.resources or since_ns < RESOLVE_AFTER_NS:
             return None
-        word = "done" if self._was_applied(operation) else "failed"
-        return "command.resolve", {"id": operation.operation_id, "as": word, "note": "looked"}
+        outcome = "done" if self._was_applied(operation) else "failed"
+        return "command.resolve", {"id": operation.operation_id, "as": outcome, "note": "looked"}
 
     def _was_applied(self, operation: Operation) -> bool:
         resource = self._world.resources.get(operation.resource)
-        return resource is not None and (operation.resource, operation.operation_id) in resource.inner.store.first
+        return resource is not None and (operation.resource, operation.operation_id) in resource.store.first

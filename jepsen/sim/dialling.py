@@ -1,8 +1,6 @@
-"""Making and losing connections: dialling with a back-off, the handshake, and finding out that a peer is gone.
+"""Connection management: dialling with backoff, handshakes and failure detection.
 
-What the real transport does with sockets and pings, in as few events as possible: nothing is sent to
-find out whether a connection still works; when something is done to a link, the moment at which its
-pings would have told is put on the agenda.
+To save events no pings are sent. A fault on a link schedules the moment at which they would time out.
 """
 
 from __future__ import annotations
@@ -25,19 +23,19 @@ class Dialling:
         self._outside = network.outside
         self._chance = chance
 
-    # -- processes come and go ----------------------------------------------------------------------
+    # -- processes and peers ------------------------------------------------------------------------
 
     def joined(self, transport: SimTransport) -> None:
-        """A process begins to listen, and to dial."""
+        """A process starts listening."""
         network = self._network
         network.running[transport.name] = transport
         for link in list(network.links.values()):
             if link.to == transport.name and link.up:
-                # Its sender never heard of the end of the process before: the new one resets the connection.
-                self._outside.call_after_ns(self._half_way_ns(), self._reset, link, link.epoch)
+                # The sender missed the restart, so the new process resets the connection.
+                self._outside.call_after_ns(self.latency_ns(), self._reset, link, link.epoch)
 
     def begin(self, link: Link, transport: SimTransport) -> None:
-        """This process wants a connection to that peer from now on."""
+        """Start dialling a peer."""
         link.dialled_by = transport
         link.lender = None
         link.up = link.dialling = False
@@ -47,7 +45,7 @@ class Dialling:
         self._outside.call_after_ns(0, self._dial, link, link.attempt)
 
     def hang_up(self, link: Link, transport: SimTransport) -> None:
-        """This process does not want it any more. What has been sent still arrives where there is no other way back."""
+        """Stop dialling a peer. Messages in flight still arrive unless the link moves to the peer's connection."""
         if link.up:
             transport.loop.call_soon(transport.handler.unreachable, link.to)
         link.dialled_by = None
@@ -56,16 +54,15 @@ class Dialling:
         self._take_back(link)
         arrived = self._network.links.get((link.to, link.source))
         if arrived is not None and arrived.up and arrived.dialled_by is not None and arrived.reached is transport:
-            # The other end's own connection is still there, and there is no other way to it any more. One that it
-            # only believes in, because the process that it reached is gone, is none of this process.
+            # Fall back to the peer's connection, unless it leads to an earlier process of this node.
             self._lend(arrived, arrived.dialled_by, transport)
 
-    # -- the way back -------------------------------------------------------------------------------
+    # -- replying on incoming connections -----------------------------------------------------------
 
-    def _lend(self, link: Link, sender: SimTransport, there: SimTransport) -> None:
-        """Who was dialled and does not dial itself answers on this connection."""
+    def _lend(self, link: Link, sender: SimTransport, receiver: SimTransport) -> None:
+        """Let a node that does not dial its peer reply on the incoming connection."""
         back = self._network.link(link.to, link.source)
-        if back.dialled_by is None and self._network.running.get(there.name) is there:
+        if back.dialled_by is None and self._network.running.get(receiver.name) is receiver:
             back.lender = link
             self._connect(back, sender)
 
@@ -75,12 +72,12 @@ class Dialling:
             back.lender = None
             back.up = False
             back.epoch += 1
-            there = link.reached
-            if there is not None:
-                there.loop.call_soon(there.handler.unreachable, link.source)
+            receiver = link.reached
+            if receiver is not None:
+                receiver.loop.call_soon(receiver.handler.unreachable, link.source)
 
     def left(self, transport: SimTransport, *, told: bool) -> None:
-        """A process is gone. ``told``: its system closes its connections; else the machine is gone with it."""
+        """A process has ended. With ``told`` its connections are reset; otherwise they time out."""
         network = self._network
         if network.running.get(transport.name) is transport:
             del network.running[transport.name]
@@ -91,12 +88,12 @@ class Dialling:
                 self.broke(link, link.cause)
             elif link.to == transport.name and link.up:
                 if told:
-                    self._outside.call_after_ns(self._half_way_ns(), self._reset, link, link.epoch)
+                    self._outside.call_after_ns(self.latency_ns(), self._reset, link, link.epoch)
                 else:
                     self._suspect_link(link)
 
     def stopped(self, name: str) -> None:
-        """A process was stopped by a signal: it answers no ping."""
+        """A paused process answers no pings."""
         for link in self._network.links.values():
             if link.to == name and link.up:
                 self._suspect_link(link)
@@ -104,13 +101,12 @@ class Dialling:
     # -- losing a connection ------------------------------------------------------------------------
 
     def broke(self, link: Link, cause: str) -> None:
-        """The sender finds out that its connection is gone. One that was lent is gone for who dialled it, too."""
+        """Close a connection, notify the sender and redial. A borrowed connection closes for its owner too."""
         if link.lender is not None:
             link = link.lender
         link.up = False
         link.epoch += 1
         link.stream = None
-        link.troubled = link.blocked or link.half_open
         link.cause = cause
         self._take_back(link)
         sender = link.dialled_by
@@ -118,10 +114,10 @@ class Dialling:
             return
         sender.loop.call_soon(sender.handler.unreachable, link.to)
         link.attempt += 1
-        self._again(link)
+        self._redial(link)
 
     def suspect(self, source: str, to: str) -> None:
-        """Nothing passes from ``source`` to ``to``: neither the pings of the one nor the pongs to the other."""
+        """A cut in one direction affects both connections: one loses its pings, the other its pongs."""
         self._suspect_link(self._network.link(source, to))
         self._suspect_link(self._network.link(to, source))
 
@@ -134,47 +130,47 @@ class Dialling:
             self._outside.call_after_ns(after_ns, self._pings_unanswered, link, link.epoch)
 
     def suspect_stuck(self, link: Link) -> None:
-        """Damage may have made the other end wait for bytes that never come."""
+        """Corruption can leave the receiver waiting for bytes that never come."""
         self._outside.call_after_ns(
             self._network.settings.ping_timeout_ns or 2_000_000_000, self._stuck, link, link.epoch
         )
 
     def _pings_unanswered(self, link: Link, epoch: int) -> None:
         if link.epoch == epoch and link.up and not self._passes(link):
-            self.broke(link, "pings without an answer")
+            self.broke(link, "ping timeout")
 
     def _stuck(self, link: Link, epoch: int) -> None:
         if link.epoch == epoch and link.up and link.stream is not None:
-            self.broke(link, "pings without an answer")
+            self.broke(link, "ping timeout")
 
     def heard_again(self, link: Link) -> None:
-        """What is sent on a half-open connection arrives from now on: where its other end is gone, it is reset."""
+        """A half-open link delivers again: reset it if the receiving process has ended."""
         if link.up and link.reached is not self._network.running.get(link.to):
-            self._outside.call_after_ns(self._half_way_ns(), self._reset, link, link.epoch)
+            self._outside.call_after_ns(self.latency_ns(), self._reset, link, link.epoch)
 
     def _reset(self, link: Link, epoch: int) -> None:
         if link.epoch == epoch and link.up and not link.half_open:
             self.broke(link, "connection reset")
 
     def _passes(self, link: Link) -> bool:
-        """Whether bytes pass both ways and a process that runs answers at the other end."""
+        """Whether both directions are open and the receiving process is running."""
         back = self._network.link(link.to, link.source)
-        there = self._network.running.get(link.to)
+        receiver = self._network.running.get(link.to)
         return (
-            there is not None
-            and (link.reached is None or link.reached is there)
-            and not there.process.paused
+            receiver is not None
+            and (link.reached is None or link.reached is receiver)
+            and not receiver.process.paused
             and not link.blocked
             and not back.blocked
         )
 
-    # -- making one ---------------------------------------------------------------------------------
+    # -- connecting ---------------------------------------------------------------------------------
 
-    def _half_way_ns(self) -> int:
+    def latency_ns(self) -> int:
         settings = self._network.settings
         return settings.delay_min_ns + self._chance.randint(0, settings.delay_spread_ns)
 
-    def _again(self, link: Link) -> None:
+    def _redial(self, link: Link) -> None:
         settings = self._network.settings
         link.backoff_ns = min(max(2 * link.backoff_ns, settings.backoff_min_ns), settings.backoff_max_ns)
         after_ns = self._chance.randint(link.backoff_ns // 2, link.backoff_ns)
@@ -186,43 +182,43 @@ class Dialling:
             return
         link.attempt += 1
         link.reached = None
-        there = self._network.running.get(link.to)
+        receiver = self._network.running.get(link.to)
         back = self._network.link(link.to, link.source)
-        if there is None or link.blocked or back.blocked:
-            self._again(link)
+        if receiver is None or link.blocked or back.blocked:
+            self._redial(link)
             return
         self._outside.call_after_ns(self._network.settings.connect_timeout_ns, self._timed_out, link, link.attempt)
         link.dialling = True
         hello = sender.hello_to(link.to)
-        there.loop.call_after_ns(self._half_way_ns(), self._greet, link, link.attempt, there, hello)
+        receiver.loop.call_after_ns(self.latency_ns(), self._greet, link, link.attempt, receiver, hello)
 
     def _timed_out(self, link: Link, attempt: int) -> None:
         if attempt == link.attempt and not link.up and link.dialled_by is not None:
             link.attempt += 1
             link.dialling = False
-            self._again(link)
+            self._redial(link)
 
-    def _greet(self, link: Link, attempt: int, there: SimTransport, hello: Hello) -> None:
-        """At the other end: judge who has come."""
+    def _greet(self, link: Link, attempt: int, receiver: SimTransport, hello: Hello) -> None:
+        """The accepting side of the handshake."""
         answer: Welcome | FencepostError
         try:
-            answer = there.greeted(hello)
+            answer = receiver.greeted(hello)
         except FencepostError as error:
             answer = error
         else:
-            self.hurry(self._network.link(link.to, link.source))
+            self._skip_backoff(self._network.link(link.to, link.source))
         sender = link.dialled_by
         if attempt == link.attempt and sender is not None and not link.blocked:
-            sender.loop.call_after_ns(self._half_way_ns(), self._answered, link, attempt, there, answer)
+            sender.loop.call_after_ns(self.latency_ns(), self._answered, link, attempt, receiver, answer)
 
-    def hurry(self, link: Link) -> None:
-        """Who has just dialled this node is there: do not sit out the back-off before dialling it."""
+    def _skip_backoff(self, link: Link) -> None:
+        """Skip the backoff for a peer that has just dialled us."""
         if link.dialled_by is not None and not link.up and not link.dialling:
             link.attempt += 1
             self._outside.call_after_ns(0, self._dial, link, link.attempt)
 
-    def _answered(self, link: Link, attempt: int, there: SimTransport, answer: Welcome | FencepostError) -> None:
-        """Back at the end that dialled."""
+    def _answered(self, link: Link, attempt: int, receiver: SimTransport, answer: Welcome | FencepostError) -> None:
+        """The dialling side of the handshake."""
         sender = link.dialled_by
         if attempt != link.attempt or sender is None:
             return
@@ -235,21 +231,21 @@ class Dialling:
             sender.welcomed(link.to, answer)
         except FencepostError as error:
             link.cause = str(error)
-            self._again(link)
+            self._redial(link)
             return
         link.backoff_ns = 0
         link.cause = ""
-        self._connect(link, there)
-        self._lend(link, sender, there)
+        self._connect(link, receiver)
+        self._lend(link, sender, receiver)
         if not self._passes(link):
             self._suspect_link(link)
 
     @staticmethod
-    def _connect(link: Link, there: SimTransport) -> None:
+    def _connect(link: Link, receiver: SimTransport) -> None:
         link.up = True
         link.epoch += 1
-        link.reached = there
-        link.loop = there.loop
-        link.receive = there.handler.receive
+        link.reached = receiver
+        link.loop = receiver.loop
+        link.receive = receiver.handler.receive
         link.arrived_at_ns = 0
         link.stream = None

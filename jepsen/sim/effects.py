@@ -12,6 +12,7 @@ from ...raft.effects.runtime import Completion, carry
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from .loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request
+from .settings import tail_delay_ns
 
 
 class SimRuntime:
@@ -29,7 +30,7 @@ class SimRuntime:
 
 
 class ResourceClient:
-    """``ports.Resource``: one outside resource as one process reaches it, with a way there and a way back."""
+    """``ports.Resource``: one process's client for a resource, with latency in both directions."""
 
     kind = "memory"
     dedupes_by_place = False
@@ -43,7 +44,7 @@ class ResourceClient:
         self.concurrency = spec.concurrency
         self.effects = outside.inner.effects
         self.under_way = 0
-        """``execute`` calls that have left and not come back."""
+        """The number of ``execute`` calls in flight."""
         self._outside = outside
         self._thread = thread
         self._node = node
@@ -66,15 +67,15 @@ class ResourceClient:
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         self.under_way += 1
-        for look in tuple(self._outside.hooks.on_effect):
-            look(self._node, self.name, token)
+        for hook in tuple(self._outside.hooks.on_effect):
+            hook(self._node, self.name, token)
         try:
             outcomes: list[AttemptOutcome] = await self._call("execute", token, holder, attempts)
             return outcomes
         except ResourceUnavailable as error:
             if self.guarantee is Guarantee.FENCED:
                 raise
-            # A handler that gets no answer, or a refused connection, says so for each attempt.
+            # Unfenced handlers report a timeout or a refused connection per attempt.
             definite = error.outcome.value != "unknown"
             status = AttemptStatus.RETRY if definite else AttemptStatus.UNKNOWN
             return [AttemptOutcome(status, b"", str(error), False)] * len(attempts)
@@ -87,7 +88,7 @@ class ResourceClient:
         settings = self._outside.settings
 
         def reply(result: Any, error: BaseException | None) -> None:
-            thread.call_after_ns(self._way_ns(), settle, result, error)
+            thread.call_after_ns(self._latency_ns(), settle, result, error)
 
         def settle(result: Any, error: BaseException | None) -> None:
             if answered.done():
@@ -98,23 +99,20 @@ class ResourceClient:
                 answered.set_exception(error)
 
         request = Request(kind, self._node, self._boot, token, holder, attempts, thread.agenda.now_ns, reply)
-        # On its way it belongs to the network: it arrives whatever becomes of this process.
-        self._outside.outside.call_after_ns(self._way_ns(), self._outside.arrive, request)
-        impatient = ResourceUnavailable(
-            f"no answer within {settings.patience_ns / 1e9:g} s from resource {self.name!r}"
-        )
-        timer = thread.call_after_ns(settings.patience_ns, settle, None, impatient)
+        # Scheduled outside the process, so that the call arrives even if the process dies.
+        self._outside.outside.call_after_ns(self._latency_ns(), self._outside.arrive, request)
+        timeout = ResourceUnavailable(f"no answer within {settings.patience_ns / 1e9:g} s from resource {self.name!r}")
+        timer = thread.call_after_ns(settings.patience_ns, settle, None, timeout)
         try:
             return await answered
         finally:
             timer.cancel()
 
-    def _way_ns(self) -> int:
+    def _latency_ns(self) -> int:
         settings = self._outside.settings
         drawn = self._chance.random()
         if drawn < settings.tail:
-            tail_ns = int(settings.tail_ns * self._chance.paretovariate(settings.tail_alpha))
-            return settings.way_min_ns + min(tail_ns, settings.tail_max_ns)
+            return settings.way_min_ns + tail_delay_ns(settings, self._chance)
         return settings.way_min_ns + int(drawn * settings.way_spread_ns)
 
 

@@ -1,7 +1,8 @@
-"""One machine: its disk and clocks outlive the processes that run on it, one at a time."""
+"""A machine, whose disk and clocks outlive its processes."""
 
 from __future__ import annotations
 
+from enum import Enum
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -15,29 +16,35 @@ if TYPE_CHECKING:
     from .node import SimNode
 
 
+class Loss(Enum):
+    """What a crash loses of unsynced writes."""
+
+    NOTHING = "nothing"
+    UNSYNCED = "unsynced"
+    TORN = "torn"
+
+
 class Host:
-    """The machine of one node. ``voters`` is what its configuration names as the first members."""
+    """``voters`` are the initial members in its configuration. ``chance`` is its own random stream."""
 
     def __init__(
         self, name: str, number: int, voters: tuple[str, ...], agenda: Agenda, chance: Random, settings: DiskSettings
     ) -> None:
-        """``chance`` decides about this machine and its processes alone."""
         self.name = name
         self.number = number
         self.voters = voters
         self.disk = SimDisk()
         self.settings = settings
         self.node: SimNode | None = None
-        """The process that runs, if one does."""
+        """The running process, if any."""
         self.starting = 0
-        """Counts starts; a start that was overtaken does not take place."""
+        """Incremented to cancel a pending start."""
         self.ends: list[tuple[int, str]] = []
-        """(nanoseconds, why) of every process that ended here, and of every start that was refused."""
+        """(time, reason) of every exit and failed start."""
         self.refused: BaseException | None = None
-        """Why the last start was refused; None if it was not."""
+        """The error of the last start, if it failed."""
         self.syncs_hang = False
         self.sync_extra_ns = 0
-        """Every sync takes so much longer."""
         self.rate_ppm = 0
         self.skew_ns = 0
         self.earlier_skews_ns: list[int] = []
@@ -45,12 +52,12 @@ class Host:
         self.chance = chance
 
     def clock(self) -> SimClock:
-        """The clocks as a process that starts now sees them: monotonic time begins anywhere."""
+        """The clock of a new process, with a random monotonic origin."""
         offset_ns = self.chance.randint(0, 1 << 40)
         return SimClock(self._agenda, offset_ns=offset_ns, rate_ppm=self.rate_ppm, skew_ns=self.skew_ns)
 
     def between(self, low: int, high: int) -> int:
-        """``ports.Randomness``. Not quite even over ranges above 2**53, which nobody can tell."""
+        """``ports.Randomness``. Not exactly uniform over ranges above 2**53."""
         return low + int(self.chance.random() * (high - low + 1))
 
     def sync_ns(self) -> int:
@@ -63,14 +70,20 @@ class Host:
             return int(self.chance.random() * settings.tail_max_ns) + self.sync_extra_ns
         return settings.sync_min_ns + int(drawn * settings.sync_spread_ns) + self.sync_extra_ns
 
+    def crash_disk(self, loss: Loss) -> None:
+        if loss is Loss.NOTHING:
+            self.disk.kill()
+        else:
+            self.disk.lose_power(self.chance if loss is Loss.TORN else None)
+
     def set_rate(self, rate_ppm: int) -> None:
-        """The machine's oscillator: clocks run so much faster than true time, parts per million."""
+        """Make the clocks run fast by this many parts per million."""
         self.rate_ppm = rate_ppm
         if self.node is not None:
             self.node.clock.set_rate(rate_ppm)
 
     def jump(self, by_ns: int) -> None:
-        """Somebody sets the wall clock."""
+        """Step the wall clock."""
         self.earlier_skews_ns.append(self.skew_ns)
         self.skew_ns += by_ns
         if self.node is not None:

@@ -14,29 +14,28 @@ from ...raft.ports import Answer, Wait
 
 class Kind(StrEnum):
     SUBMIT = "submit"
-    """A command of the outbox."""
+    """An outbox command."""
     PROPOSE = "propose"
-    """An entry of the embedder's own machine: of the registers, as a rule."""
+    """An entry for the application's state machine."""
     READ = "read"
     """A read of a register or a list."""
     CALL = "call"
-    """Any other question."""
+    """Any other method call."""
 
 
 class Fate(StrEnum):
-    """What a client knows of a thing in the end."""
+    """A job's outcome, as its client knows it."""
 
     OPEN = "open"
     DONE = "done"
-    """The answer says how it stands."""
     REFUSED = "refused"
-    """Certainly not executed, and it never will be."""
+    """Not executed, and never will be."""
     UNKNOWN = "unknown"
-    """It may have been executed; nobody will know better by asking again."""
+    """Possibly executed; a retry would not tell."""
 
 
 class Reply(NamedTuple):
-    """What a node says to a question."""
+    """The response to a method call."""
 
     request_id: int
     body: Any
@@ -45,7 +44,7 @@ class Reply(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Invocation:
-    """One request to one process. Times are nanoseconds of the world."""
+    """One request to one process."""
 
     job: Job
     request_id: int
@@ -54,7 +53,7 @@ class Invocation:
     """0 if there was no process and the connection was refused."""
     sent_ns: int
     answered_ns: int = 0
-    """When it was answered or given up; 0: neither yet."""
+    """When it was answered or abandoned; 0 while pending."""
     answer: Answer | Reply | None = None
 
     def __repr__(self) -> str:
@@ -80,12 +79,12 @@ class Job:
     tries: list[Invocation] = field(default_factory=list)
     begun_ns: int = 0
     ended_ns: int = 0
-    """0: it has not ended."""
+    """0 while open."""
     fate: Fate = Fate.OPEN
     final: Answer | Reply | None = None
     """The answer that ended it."""
     then: Callable[[], None] | None = None
-    """Called once, when it has ended."""
+    """Called once, when the job ends."""
 
     @property
     def done(self) -> bool:
@@ -93,7 +92,7 @@ class Job:
 
     @property
     def value(self) -> Any:
-        """What a read found, or what the machine answered to a proposal; None where there is none."""
+        """The result of a read, call or proposal, if any."""
         final = self.final
         if isinstance(final, Reply):
             return final.body.get("value") if self.kind is Kind.READ and isinstance(final.body, dict) else final.body

@@ -1,8 +1,4 @@
-"""One direction between two nodes, as the one that sends sees it: a connection, or none.
-
-The connection is made by the real handshake (:class:`PeerTransport` judges, on both sides), so a node
-with a wiped disk is turned away as it is in a real cluster. Messages on it travel as objects.
-"""
+"""One direction between two nodes, as the sender sees it. Messages normally travel as objects."""
 
 from __future__ import annotations
 
@@ -20,32 +16,29 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class Link:
-    """The dialled connection from ``source`` to ``to``, over all processes that these nodes ever have."""
+    """Outlives the processes at both ends."""
 
     source: str
     to: str
     loop: SimLoop
     """The receiving thread."""
-    looks: list[Callable[[str, str, Message], None]]
+    hooks: list[Callable[[str, str, Message], None]]
     up: bool = False
-    """The sender has a connection, and believes in it."""
+    """The sender believes it is connected."""
     epoch: int = 0
-    """Counts connections; what was sent on an earlier one never arrives."""
+    """Counts connections; messages sent on an earlier one are dropped."""
     attempt: int = 0
-    """Counts attempts to connect; the answer to an earlier one is not listened to."""
+    """Counts connection attempts; answers to an earlier one are ignored."""
     dialling: bool = False
-    """An attempt is under way."""
     backoff_ns: int = 0
     blocked: bool = False
-    """Nothing that is sent arrives, in this direction."""
+    """Drops all messages; pings detect it."""
     half_open: bool = False
-    """Nothing that is sent arrives, and nobody ever finds out."""
-    troubled: bool = False
-    """Messages take the slow path that applies faults."""
+    """Drops all messages, undetected."""
     dialled_by: SimTransport | None = None
-    """The process that sends; None while none runs."""
+    """The sending process, if it dials this peer."""
     reached: SimTransport | None = None
-    """The process at the other end of the connection."""
+    """The receiving process."""
     receive: Callable[[str, Message], None] = field(init=False)
     lender: Link | None = None
     """The incoming connection that this direction replies on, if it has none of its own."""
@@ -58,11 +51,11 @@ class Link:
     """Why there is no connection."""
 
     def deliver(self, epoch: int, message: Message) -> None:
-        """A message reaches the process that it was sent to, on its thread."""
+        """Runs on the receiving thread."""
         if epoch != self.epoch or self.blocked or self.half_open:
             return
-        for look in self.looks:
-            look(self.source, self.to, message)
+        for hook in self.hooks:
+            hook(self.source, self.to, message)
         self.receive(self.source, message)
 
     def __repr__(self) -> str:

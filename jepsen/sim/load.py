@@ -1,4 +1,4 @@
-"""A steady load: clients that think for a while, want something, pursue it to the end, and think again."""
+"""A closed-loop workload: each client pauses, runs one random job to its end, and repeats."""
 
 from __future__ import annotations
 
@@ -18,74 +18,74 @@ from .streams import stream
 if TYPE_CHECKING:
     from .world import World
 
+KEYS = 2
+"""The number of registers, and of lists."""
+WAIT_COMMITTED = 0.2
+"""The share of commands whose client waits only for the commit."""
+
 
 class LoadSettings(NamedTuple):
     clients: int = 2
     think_ns: int = 4 * SECOND
-    """Between the end of one thing and the next, on average: evenly from nothing to twice this."""
+    """The mean pause between jobs, uniformly distributed."""
     proposals: float = 0.2
-    """The share of writes, cas and appends of registers and lists."""
+    """The share of jobs that are writes, compare-and-sets or appends."""
     reads: float = 0.1
-    """The share of reads of these; what is left are commands."""
-    keys: int = 2
-    """So many registers and as many lists."""
+    """The share of jobs that are reads. The rest are commands."""
     consistencies: Sequence[str] = ("linearizable",)
-    """Of reads, one of these at a time."""
+    """Each read picks one."""
     lanes: int = 3
-    """Commands go into one of so many lanes of their resource, or as often as into any of them into none."""
-    committed: float = 0.2
-    """The share of commands whose client waits for the commit alone."""
-    resources: Sequence[str] = ()
-    """Names; empty: all of the world's."""
+    """Lanes per resource. A command picks uniformly among them and no lane."""
     timed: float = 0.0
-    """The share of commands that have a time before which, or a deadline by which, they are to be begun."""
+    """The share of commands with a not-before time or a deadline."""
     decides: bool = False
-    """Somebody cancels, redrives and resolves commands."""
+    """Whether an operator cancels, redrives and resolves commands."""
 
 
 class Load:
-    """Runs from :meth:`start` until :meth:`stop`; ``jobs`` is everything that was wanted."""
-
     def __init__(self, world: World, settings: LoadSettings | None = None) -> None:
         self.world = world
         self.settings = settings or LoadSettings()
         self.clients = [Client(world, f"client{number}") for number in range(1, self.settings.clients + 1)]
         self.jobs: list[Job] = []
         self._choices = {client.name: stream(world.seed, f"wishes of {client.name}").random for client in self.clients}
-        """What a client wants does not depend on what becomes of it, nor on other clients."""
+        """Separate streams keep a client's jobs independent of their outcomes and of other clients."""
         self._times = {client.name: stream(world.seed, f"times of {client.name}").random for client in self.clients}
         self.decisions = Decisions(world) if self.settings.decides else None
         self._counts = dict.fromkeys(self._choices, 0)
-        self._shift = 0
-        """Counts starts and stops; who began to think before the last one does not go on."""
+        self._epoch = 0
+        """Incremented by start and stop to cancel pending timers."""
 
     def start(self) -> None:
-        self._shift += 1
+        self._epoch += 1
         for client in self.clients:
-            self._think(client, self._shift)
+            self._think(client, self._epoch)
         if self.decisions is not None:
-            self.decisions.start()
+            self.world.later(self.decisions.pause_ns(), self._decide, self.decisions, self._epoch)
 
     def stop(self) -> None:
-        """Nothing new is wanted; what is under way is pursued to its end."""
-        self._shift += 1
-        if self.decisions is not None:
-            self.decisions.stop()
+        """Start no new jobs; running ones finish."""
+        self._epoch += 1
 
     @property
     def at_rest(self) -> bool:
-        decided = self.decisions is None or self.decisions.at_rest
+        decided = self.decisions is None or self.decisions.client.job is None
         return decided and all(client.job is None for client in self.clients)
 
-    def _think(self, client: Client, shift: int) -> None:
-        pause_ns = int(2 * self.settings.think_ns * self._choices[client.name]())
-        self.world.outside.call_after_ns(pause_ns, self._want, client, shift)
+    def _decide(self, decisions: Decisions, epoch: int) -> None:
+        if epoch == self._epoch:
+            decisions.act()
+            self.world.later(decisions.pause_ns(), self._decide, decisions, epoch)
 
-    def _want(self, client: Client, shift: int) -> None:
-        if shift != self._shift:
+    def _think(self, client: Client, epoch: int) -> None:
+        pause_ns = int(2 * self.settings.think_ns * self._choices[client.name]())
+        self.world.outside.call_after_ns(pause_ns, self._next_job, client, epoch)
+
+    def _next_job(self, client: Client, epoch: int) -> None:
+        if epoch != self._epoch:
             return
         if client.job is not None:
-            self._think(client, shift)
+            self._think(client, epoch)
             return
         world, settings = self.world, self.settings
         random = self._choices[client.name]
@@ -101,10 +101,10 @@ class Load:
         else:
             job = self._command(client, name)
         self.jobs.append(job)
-        job.then = partial(self._think, client, shift)
+        job.then = partial(self._think, client, epoch)
 
     def _key(self, letter: str, random: Callable[[], float]) -> str:
-        return f"{letter}{int(random() * self.settings.keys)}"
+        return f"{letter}{int(random() * KEYS)}"
 
     def _proposal(self, client: Client) -> bytes:
         """Every value is written once."""
@@ -120,7 +120,7 @@ class Load:
         return cas(self._key("r", random), expected, value)
 
     def _times_of(self, client: Client) -> tuple[int, int]:
-        """By the leader's cluster time; none where nobody leads."""
+        """A not-before time and a deadline in the leader's cluster time; 0 for none."""
         leader, random = self.world.leader(), self._times[client.name]
         if not self.settings.timed or random() >= self.settings.timed or leader is None:
             return 0, 0
@@ -134,17 +134,17 @@ class Load:
     def _command(self, client: Client, name: str) -> Job:
         world, settings = self.world, self.settings
         random = self._choices[client.name]
-        resources = settings.resources or list(world.resources)
+        resources = list(world.resources)
         resource = resources[int(random() * len(resources))]
         lane = int(random() * (settings.lanes + 1))
-        # Behind a command in doubt a lane stands still, and whoever waits for its end waits for ever. Behind a dead
-        # letter it may. At a fenced resource only a deadline leaves a command in doubt: those are for one of the lanes.
+        # A command in doubt blocks its lane, and a dead letter may, so clients of such lanes wait only for the commit.
+        # At a fenced resource only a deadline leaves a command in doubt, so only the last lane gets deadlines.
         spec = world.resources[resource].spec
-        stands = spec.guarantee is not Guarantee.FENCED or spec.dispatch.on_dead is OnDead.BLOCK
-        stands = stands or lane == settings.lanes
-        may_stand = bool(lane) and stands
+        blocks = spec.guarantee is not Guarantee.FENCED or spec.dispatch.on_dead is OnDead.BLOCK
+        blocks = blocks or lane == settings.lanes
+        may_block = bool(lane) and blocks
         not_before_ns, deadline_ns = self._times_of(client)
-        deadline_ns = deadline_ns if stands or not lane else 0
+        deadline_ns = deadline_ns if blocks or not lane else 0
         return client.submit(
             name,
             not_before_ns=not_before_ns,
@@ -152,5 +152,5 @@ class Load:
             resource=resource,
             lane=f"lane{lane}" if lane else "",
             payload=b'{"amount":%d}' % self._counts[client.name],
-            wait=Wait.COMMITTED if may_stand or random() < settings.committed else Wait.DONE,
+            wait=Wait.COMMITTED if may_block or random() < WAIT_COMMITTED else Wait.DONE,
         )

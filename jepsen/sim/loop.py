@@ -1,9 +1,7 @@
-"""An asyncio event loop on virtual time: one thread of one simulated process.
+"""An asyncio event loop on virtual time: one thread of a simulated process.
 
-Tasks, futures, timeouts and locks are asyncio's own; this loop only decides what runs when. There is
-no selector and no thread: what comes from outside is put on the world's agenda. A thread can be
-*hindered*: stopped with its process, held up by a long callback, or slow at each one. Then what has
-become due waits, and runs late, in the order in which it became due.
+A thread is *hindered* while it is paused, blocked or slowed down. Its due callbacks then queue up and run late, in
+their original order.
 """
 
 from __future__ import annotations
@@ -21,11 +19,11 @@ from .violation import Violation
 T = TypeVar("T")
 
 TASKS_KEPT = 32
-"""Beyond this many, tasks that have ended are forgotten at the next one made."""
+"""Finished tasks are pruned once there are more than this many."""
 
 
 class SimLoop(asyncio.AbstractEventLoop):
-    """``clock`` is the node's: timers follow it, as fast or as slow as it goes."""
+    """Timers follow ``clock``, including its drift."""
 
     def __init__(self, agenda: Agenda, clock: SimClock) -> None:
         self.agenda = agenda
@@ -33,17 +31,16 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.hindered = False
         self.dead = False
         self.stopped = False
-        """With its whole process, by a signal."""
         self._append = agenda.ready.append
         self._cost_ns = 0
         self._busy_until_ns = 0
         self._backlog: deque[Handle] = deque()
         self._awaited = False
-        """The end of what it is busy with is on the agenda."""
+        """Whether ``_free`` is scheduled."""
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._tasks_looked_at = TASKS_KEPT
+        self._prune_above = TASKS_KEPT
 
-    # -- asyncio's side -----------------------------------------------------------------------------
+    # -- the asyncio interface ----------------------------------------------------------------------
 
     def time(self) -> float:
         return self.clock.monotonic_ns() / 1e9
@@ -66,10 +63,9 @@ class SimLoop(asyncio.AbstractEventLoop):
         return self.call_later(when - self.time(), callback, *args)
 
     def call_after_ns(self, delay_ns: int, callback: Callable[..., object], *args: Any) -> Handle:
-        """As ``call_later``, in true nanoseconds: for what the world does to this thread, not for what it plans."""
+        """Like ``call_later``, but in true time, for events that come from outside the thread."""
         handle = Handle(self, callback, args)
-        handle.due_ns = due_ns = self.agenda.now_ns + delay_ns
-        self.agenda.put(due_ns, handle)
+        self.agenda.put(self.agenda.now_ns + delay_ns, handle)
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -80,9 +76,9 @@ class SimLoop(asyncio.AbstractEventLoop):
     ) -> asyncio.Task[T]:
         task = asyncio.Task(coro, loop=self, name=name)
         self._tasks[task] = None
-        if len(self._tasks) > self._tasks_looked_at:
+        if len(self._tasks) > self._prune_above:
             self._tasks = {task: None for task in self._tasks if not task.done()}
-            self._tasks_looked_at = max(TASKS_KEPT, 2 * len(self._tasks))
+            self._prune_above = max(TASKS_KEPT, 2 * len(self._tasks))
         return task
 
     def get_debug(self) -> bool:
@@ -95,28 +91,28 @@ class SimLoop(asyncio.AbstractEventLoop):
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """asyncio tells of a task that died unseen. That is a bug of whoever owned it, unless the process died."""
+        """An unretrieved task exception fails the run, unless the process is dead."""
         if not self.dead:
             error = context.get("exception")
             self.agenda.put(self.agenda.now_ns, Handle(self, _raise, (f"{context['message']}: {error!r}", error)))
 
-    # -- what holds it up ---------------------------------------------------------------------------
+    # -- delays -------------------------------------------------------------------------------------
 
     def defer(self, handle: Handle) -> None:
-        """This is due, and the thread cannot run it now."""
+        """Queue a due callback that cannot run yet."""
         if self.dead:
             return
         self._backlog.append(handle)
         self._await_free()
 
     def block(self, duration_ns: int) -> None:
-        """The thread does nothing else for so long: a callback that computes, a collection, a page fault."""
+        """Stall the thread, as a long callback or a garbage collection would."""
         self._busy_until_ns = max(self._busy_until_ns, self.agenda.now_ns) + duration_ns
         self.hindered = True
         self._await_free()
 
     def slow_down(self, cost_ns: int) -> None:
-        """From now on every callback takes so long; 0: none takes any time."""
+        """Make every callback take ``cost_ns``; 0 restores full speed."""
         self._cost_ns = cost_ns
         self.hindered = True
         self._await_free()
@@ -127,7 +123,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._await_free()
 
     def die(self) -> None:
-        """Nothing of it runs any more, not even the ends of what had begun."""
+        """Drop all callbacks and close all tasks."""
         self.dead = self.hindered = True
         self._backlog.clear()
         tasks, self._tasks = self._tasks, {}
@@ -153,7 +149,7 @@ class SimLoop(asyncio.AbstractEventLoop):
             agenda.ready.extend(backlog)
             backlog.clear()
         elif backlog:
-            # One at a time. What it is told to run meanwhile comes behind what waits already.
+            # Run one callback; any that it schedules queue behind the backlog.
             handle = backlog.popleft()
             self._busy_until_ns = agenda.now_ns + self._cost_ns
             if backlog:
@@ -165,7 +161,7 @@ class SimLoop(asyncio.AbstractEventLoop):
 
 
 class _Free:
-    """The loop of a handle that always runs: the thread it frees is hindered itself."""
+    """The loop of ``_free`` handles, which must run while their own thread is hindered."""
 
     hindered = False
 

@@ -9,29 +9,24 @@ from ...raft.core.events import Refused
 
 
 class End(StrEnum):
-    """How a question ended."""
-
     OPEN = "open"
     DONE = "done"
     REFUSED = "refused"
-    """Certainly not done."""
+    """Never started."""
     LOST = "lost"
-    """Certainly not done, though it had begun."""
+    """Started, and certainly failed."""
     UNKNOWN = "unknown"
 
 
 @dataclass(slots=True, eq=False)
 class Question:
-    """A change of members (``ChangeSink``) or a transfer (``TransferSink``), and what became of it."""
+    """A ``ChangeSink`` and ``TransferSink`` that records the result."""
 
     asked_ns: int
     end: End = End.OPEN
     refusal: Refused | None = None
-    index: int = 0
-    """Of the configuration that was committed."""
     leader: str = ""
-    """Who leads after a transfer."""
-    reason: str = ""
+    """The leader after a transfer."""
 
     @property
     def open(self) -> bool:
@@ -39,7 +34,7 @@ class Question:
 
     def _set(self, end: End) -> None:
         if self.end is not End.OPEN:
-            raise AssertionError(f"a question was answered twice: {self.end}, then {end}")
+            raise AssertionError(f"a request was answered twice: {self.end}, then {end}")
         self.end = end
 
     def refused(self, refusal: Refused) -> None:
@@ -48,7 +43,6 @@ class Question:
 
     def committed(self, index: int, term: int) -> None:
         self._set(End.DONE)
-        self.index = index
 
     def done(self, leader: str, term: int) -> None:
         self._set(End.DONE)
@@ -56,7 +50,6 @@ class Question:
 
     def ended(self, reason: str) -> None:
         self._set(End.LOST)
-        self.reason = reason
 
     def lost(self) -> None:
         self._set(End.LOST)
@@ -65,6 +58,6 @@ class Question:
         self._set(End.UNKNOWN)
 
     def died(self) -> None:
-        """The process that was asked is gone."""
+        """The process that took the request has ended."""
         if self.open:
             self._set(End.UNKNOWN)

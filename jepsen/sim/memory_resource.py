@@ -1,8 +1,4 @@
-"""A fenced resource in memory: the same rules as the real ones, and a full record of what it did.
-
-Used by tests and simulation. Deterministic: no clock, no chance, no thread. One store may stand
-behind several resources, as one database stands behind the nodes of a cluster.
-"""
+"""A deterministic in-memory resource that follows the real ones' rules and records everything it does."""
 
 from __future__ import annotations
 
@@ -25,7 +21,7 @@ def _one_row(_: Attempt) -> bytes:
 
 
 class MemoryStore:
-    """What outlives every leader. ``down`` makes each call raise :class:`ResourceUnavailable`."""
+    """The database that all nodes share. ``down`` makes each call raise :class:`ResourceUnavailable`."""
 
     def __init__(self) -> None:
         self.fences: dict[str, StoredFence] = {}
@@ -33,22 +29,20 @@ class MemoryStore:
         self.operations: list[AcceptedOperation] = []
         self.refusals: list[Refusal] = []
         self.effects: list[tuple[str, str]] = []
-        """(resource, operation id) of every effect that took place: what the outside world saw."""
+        """(resource, operation id) of every executed effect."""
         self.first: dict[tuple[str, str], AcceptedOperation] = {}
         self.lanes: dict[tuple[str, str], tuple[int, int]] = {}
         self.down = False
 
     def ledger(self) -> Ledger:
-        """The same as ``audit.read_ledger`` gives for a file."""
+        """The equivalent of ``audit.read_ledger``."""
         return Ledger(sorted(self.fences.values()), list(self.claims), list(self.operations), list(self.refusals))
 
 
 class FakeResource:
-    """``raft.ports.Resource`` over a :class:`MemoryStore`.
+    """``raft.ports.Resource`` over a :class:`MemoryStore`. ``keyed`` skips the fence, ``naked`` also deduplication.
 
-    ``effects`` are by name; ``gate``, awaited before the atomic step, lets a test hold a batch as a
-    frozen leader would. With guarantee ``keyed`` the token is not compared, with ``naked`` nothing
-    is recognised either.
+    ``gate`` is awaited before the atomic step, so that a test can hold a batch as a paused leader would.
     """
 
     kind = "memory"
@@ -89,7 +83,7 @@ class FakeResource:
         return self.guarantee is Guarantee.FENCED
 
     async def query(self, attempt: Attempt) -> Answered:
-        """Whether an operation was applied, at any guarantee: the store remembers all."""
+        """Whether an operation was applied. The store knows this under every guarantee."""
         self._reach()
         if self.guarantee is Guarantee.FENCED and (claimed := self._claimed) is not None:
             still_holds(self.name, self.store.fences.get(self.name), self._cluster_id, *claimed)
@@ -111,7 +105,7 @@ class FakeResource:
         return None if stored is None else Fence(stored.token, stored.holder)
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        """Takes for new what it has forgotten. The record of what it did stays, for tests to look at."""
+        """Prune deduplication records. The audit trail stays for tests to inspect."""
         self._reach()
         self._pass_fence(token, holder, [])
         first, incarnation = self.store.first, token.incarnation
@@ -129,7 +123,7 @@ class FakeResource:
             raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
         if self.gate is not None:
             await self.gate()
-        # From here on no await: what follows is the atomic step.
+        # No await below: the rest is atomic.
         self._reach()
         self._pass_fence(token, holder, [attempt.operation_id for attempt in attempts])
         outcomes: list[AttemptOutcome] = []

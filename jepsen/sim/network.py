@@ -1,24 +1,24 @@
-"""The network between nodes: delays, losses, copies, damage, and connections that come and go.
+"""The network between nodes: delay, loss, duplication, corruption and partitions.
 
-Faults are set on single links, in one direction, or as settings for all of them. A message that is
-lost tells nobody; a connection that breaks tells its sender, as the real transport does.
+Message loss is silent. A broken connection is reported to the sender, as in the real transport.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from itertools import permutations
 from random import Random
 from typing import TYPE_CHECKING
 
 from ...raft.core.errors import FrameInvalid
 from ...raft.core.messages import Message
 from ...transport.codec import encode_message
-from .agenda import Agenda, Handle
+from .agenda import Handle
 from .bytestream import ByteStream, damaged, round_trip
 from .dialling import Dialling
 from .link import Link
 from .loop import SimLoop
-from .settings import NetworkSettings
+from .settings import NetworkSettings, tail_delay_ns
 
 if TYPE_CHECKING:
     from .observer import Hooks
@@ -26,41 +26,25 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """``outside`` is the thread of the world itself."""
-
     def __init__(
-        self,
-        agenda: Agenda,
-        outside: SimLoop,
-        chance: Random,
-        hooks: Hooks,
-        settings: NetworkSettings,
-        names: Sequence[str],
+        self, outside: SimLoop, chance: Random, hooks: Hooks, settings: NetworkSettings, names: Sequence[str]
     ) -> None:
         self.names = names
-        """All nodes that there are; the world adds to them."""
+        """Shared with the world, which appends new nodes."""
         self.hooks = hooks
-        self._looks = hooks.on_sent
         self.links: dict[tuple[str, str], Link] = {}
         self.counts = {"lost": 0, "copied": 0, "kept": 0, "damaged": 0, "encoded": 0, "refused": 0, "stale": 0}
-        """What has been done to messages so far."""
         self.running: dict[str, SimTransport] = {}
-        """The process that runs, by node."""
-        self._agenda = agenda
+        """The running process of each node."""
+        self._agenda = outside.agenda
         self.outside = outside
         self._random = chance.random
         self._chance = chance
-        self.set(settings)
+        self.settings = settings
         self.dialling = Dialling(self, chance)
 
     def set(self, settings: NetworkSettings) -> None:
-        """Behave like this from now on."""
         self.settings = settings
-        self._troubled = settings.troubled
-        self._delay_min_ns = settings.delay_min_ns
-        self._delay_spread_ns = settings.delay_spread_ns
-        self._usual = 1.0 - settings.tail - settings.encoded
-        self._ordered = settings.ordered
 
     def link(self, source: str, to: str) -> Link:
         found = self.links.get((source, to))
@@ -71,75 +55,55 @@ class Network:
     # -- faults -------------------------------------------------------------------------------------
 
     def cut(self, source: str, to: str) -> None:
-        """One direction: from now on nothing arrives, not even what is on its way."""
+        """Drop all messages in one direction, including those in flight."""
         link = self.link(source, to)
         if not link.blocked:
-            link.blocked = link.troubled = True
+            link.blocked = True
             self.dialling.suspect(source, to)
 
     def mend(self, source: str, to: str) -> None:
-        """What was done to one direction is over."""
+        """Undo ``cut`` and ``half_open``."""
         link = self.link(source, to)
         if link.half_open:
             self.dialling.heard_again(link)
         link.blocked = link.half_open = False
-        link.troubled = link.stream is not None
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Nodes hear only those who share a group with them. A node in two groups is a bridge; in none, alone."""
+        """Connect only nodes that share a group. A node in two groups is a bridge; one in none is isolated."""
         members = [frozenset(group) for group in groups]
-        for source, to in self._pairs():
+        for source, to in permutations(self.names, 2):
             if any(source in group and to in group for group in members):
                 self.mend(source, to)
             else:
                 self.cut(source, to)
 
     def isolate(self, name: str) -> None:
-        for source, to in self._pairs():
+        for source, to in permutations(self.names, 2):
             if name in (source, to):
                 self.cut(source, to)
 
     def heal(self) -> None:
-        """All links work again, as far as their connections have survived."""
+        """Mend all links. Broken connections still have to be redialled."""
         for link in self.links.values():
             self.mend(link.source, link.to)
 
     def half_open(self, source: str, to: str) -> None:
-        """The sender's connection stands, nothing sent on it arrives, and nobody tells. Until ``mend``."""
+        """Drop all messages in one direction while the connection stays up."""
         link = self.link(source, to)
-        link.half_open = link.troubled = True
+        link.half_open = True
 
     def break_link(self, source: str, to: str) -> None:
-        """The connection breaks: what is on its way is lost, and the sender hears that the peer is unreachable."""
+        """Reset the connection: messages in flight are lost and the sender is notified."""
         link = self.link(source, to)
         if link.up:
             self.dialling.broke(link, "reset")
-
-    def _pairs(self) -> Iterator[tuple[str, str]]:
-        return ((source, to) for source in self.names for to in self.names if source != to)
 
     # -- messages -----------------------------------------------------------------------------------
 
     def carry(self, link: Link, message: Message) -> None:
         """Send a message on a connection that is up."""
-        if self._looks:
-            self.hooks.call(self._looks, link.source, link.to, message)
-        if link.troubled or self._troubled:
-            self._carry_with_trouble(link, message)
-        else:
-            self._deliver_later(link, message)
-
-    def _unusual(self, drawn: float, message: Message) -> tuple[int, Message]:
-        """The long tail of delays, and the messages that travel as bytes."""
-        settings = self.settings
-        now_ns = self._agenda.now_ns
-        if drawn < self._usual + settings.encoded:
-            self.counts["encoded"] += 1
-            return now_ns + settings.delay_min_ns + settings.delay_spread_ns, round_trip(message)
-        tail_ns = int(settings.tail_ns * self._chance.paretovariate(settings.tail_alpha))
-        return now_ns + min(tail_ns, settings.tail_max_ns), message
-
-    def _carry_with_trouble(self, link: Link, message: Message) -> None:
+        if self.hooks.on_sent:
+            self.hooks.call(self.hooks.on_sent, link.source, link.to, message)
         settings, counts = self.settings, self.counts
         if link.blocked or link.half_open or (settings.loss and self._random() < settings.loss):
             counts["lost"] += 1
@@ -154,7 +118,6 @@ class Network:
         if settings.corruption and self._random() < settings.corruption:
             counts["damaged"] += 1
             link.stream = ByteStream()
-            link.troubled = True
             self.dialling.suspect_stuck(link)
             self._send_bytes(link, damaged(encode_message(message), self._chance), None)
             return
@@ -165,15 +128,22 @@ class Network:
 
     def _deliver_later(self, link: Link, message: Message) -> None:
         drawn = self._random()  # One draw decides both the delay and whether it is unusual.
-        arrives_ns = self._agenda.now_ns + self._delay_min_ns + int(drawn * self._delay_spread_ns)
-        if drawn >= self._usual:
-            arrives_ns, message = self._unusual(drawn, message)
-        if self._ordered:
+        settings = self.settings
+        usual = 1.0 - settings.tail - settings.encoded
+        if drawn < usual:
+            delay_ns = settings.delay_min_ns + int(drawn * settings.delay_spread_ns)
+        elif drawn < usual + settings.encoded:
+            self.counts["encoded"] += 1
+            delay_ns, message = settings.delay_min_ns + settings.delay_spread_ns, round_trip(message)
+        else:
+            delay_ns = tail_delay_ns(settings, self._chance)
+        arrives_ns = self._agenda.now_ns + delay_ns
+        if settings.ordered:
             link.arrived_at_ns = arrives_ns = max(arrives_ns, link.arrived_at_ns)
         self._agenda.put(arrives_ns, Handle(link.loop, link.deliver, (link.epoch, message)))
 
     def _deliver_stale(self, link: Link, message: Message) -> None:
-        """A copy from long ago turns up, wherever the connection that carried it may be now."""
+        """Deliver an old duplicate, even if its connection has since closed."""
         receiver = self.running.get(link.to)
         if receiver is not None and not link.blocked:
             self.counts["stale"] += 1
@@ -187,10 +157,8 @@ class Network:
     # -- bytes --------------------------------------------------------------------------------------
 
     def _send_bytes(self, link: Link, data: bytes, message: Message | None) -> None:
-        # A stream is in order by nature, whatever the settings say.
-        settings = self.settings
-        delay_ns = settings.delay_min_ns + self._chance.randint(0, settings.delay_spread_ns)
-        link.arrived_at_ns = arrives_ns = max(self._agenda.now_ns + delay_ns, link.arrived_at_ns)
+        # Bytes arrive in order even if ``ordered`` is off.
+        link.arrived_at_ns = arrives_ns = max(self._agenda.now_ns + self.dialling.latency_ns(), link.arrived_at_ns)
         self._agenda.put(arrives_ns, Handle(link.loop, self._read_bytes, (link, link.epoch, data, message)))
 
     def _read_bytes(self, link: Link, epoch: int, data: bytes, message: Message | None) -> None:

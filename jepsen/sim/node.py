@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -25,7 +24,7 @@ from .transport import SimTransport
 
 if TYPE_CHECKING:
     from .host import Host
-    from .surroundings import Surroundings
+    from .world import World
 
 CLUSTER_ID = "sim"
 DATA_DIRECTORY = "/data"
@@ -34,12 +33,10 @@ POINT_ENTRIES = 32
 
 
 def client_address(name: str) -> str:
-    """Where clients reach a node."""
     return f"client-of-{name}"
 
 
 def peer_address(name: str) -> str:
-    """Where peers reach a node."""
     return f"{name}:1"
 
 
@@ -56,7 +53,7 @@ class SimNode(AssembledNode):
     transport: SimTransport
     resources: Mapping[str, ResourceClient]
 
-    def __init__(self, world: Surroundings, host: Host, process: Process) -> None:
+    def __init__(self, world: World, host: Host, process: Process) -> None:
         self.name = host.name
         self.host = host
         self.process = process
@@ -123,12 +120,7 @@ class SimNode(AssembledNode):
 
     def state_hash(self) -> str:
         """A hash of both state machines."""
-        registers = sorted(self.registers.values.items())
-        known = hashlib.blake2b(self.machine.state_hash(), digest_size=16)
-        known.update(repr((self.registers.entries, registers)).encode())
-        return known.hexdigest()
-
-    # -- what tests and checks look at --------------------------------------------------------------
+        return (self.machine.state_hash() + self.registers.state_digest()).hex()
 
     @property
     def up(self) -> bool:
@@ -144,7 +136,7 @@ class SimNode(AssembledNode):
 
     @property
     def active(self) -> bool:
-        """It leads, and has the fence of every resource."""
+        """Whether it leads and has claimed every resource."""
         return self.leads and all(each["activation"] == "active" for each in self.effects.status().values())
 
     def __repr__(self) -> str:
@@ -157,33 +149,30 @@ _step = Raft.step
 class SimRaft(Raft):
     """The core, with every step reported to the trace and the observers."""
 
-    def __init__(self, world: Surroundings, node: SimNode, **arguments: Any) -> None:
+    def __init__(self, world: World, node: SimNode, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._world = world
         self._node = node
         self._number = node.host.number
         self._record = world.trace.step
-        self._before = world.hooks.before_step
-        self._looks = world.hooks.on_step
+        self._checks = world.hooks.on_step
 
     def step(self, event: Event) -> Effects:
         world = self._world
         effects: Effects | None = None
         try:
-            for look in self._before:
-                look(self._node, event)
-            if self._looks:
+            if self._checks:
                 before = summarize(self)
             try:
                 effects = _step(self, event)
             finally:
                 self._record(world.agenda.now_ns, self._number, self, event, effects)
-            for check in self._looks:
+            for check in self._checks:
                 check(self._node, before, event, effects)
             if effects.role_changes:
                 world.roles_changed(self._node, effects.role_changes)
         except Exception as error:
-            if self._before or self._looks:  # A failed check must end the run, not just this node.
+            if self._checks:  # A failed check must end the run, not just this node.
                 world.fail(error)
             raise
         return effects
@@ -192,7 +181,7 @@ class SimRaft(Raft):
 class SimApplier(Applier):
     """The applier, with every batch reported to the trace and the observers."""
 
-    def __init__(self, world: Surroundings, node: SimNode, machines: Mapping[int, Machine]) -> None:
+    def __init__(self, world: World, node: SimNode, machines: Mapping[int, Machine]) -> None:
         super().__init__(machines, point_entries=POINT_ENTRIES)
         self._world = world
         self._node = node

@@ -1,7 +1,4 @@
-"""What can be seen of a run: every hook that checks and recorders may hang on to.
-
-A hook that raises ends the run. Hooks that nobody overrides cost nothing.
-"""
+"""Hooks for checkers and recorders. A hook that raises ends the run."""
 
 from __future__ import annotations
 
@@ -22,22 +19,19 @@ if TYPE_CHECKING:
 
 
 class Observer:
-    """Override what you want to see; the others are never called."""
+    """Only overridden methods are called."""
 
     def node_started(self, node: SimNode) -> None:
-        """A process is up: its log has been read, its loop has not yet made a turn."""
+        """A process has recovered its log; its loop has not run yet."""
 
     def node_ended(self, node: SimNode, why: str) -> None:
-        """It is gone: killed, cut off, or by its own exit."""
-
-    def before_step(self, node: SimNode, event: Event) -> None:
-        """The core is about to take an event."""
+        """A process was killed, lost power or exited."""
 
     def on_step(self, node: SimNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The core has taken an event and nothing of what it asks for has been done."""
+        """The core has handled an event; its effects have not been executed yet."""
 
     def on_role(self, node: SimNode, change: RoleChange) -> None:
-        """A step has changed the role of a node, or whom it follows."""
+        """A node's role or leader has changed."""
 
     def on_sent(self, source: str, to: str, message: Message) -> None:
         """A message has left a node, whether or not it will arrive."""
@@ -46,25 +40,25 @@ class Observer:
         """A message has arrived at a live process."""
 
     def on_sync(self, node: SimNode, sequence: int) -> None:
-        """The write with this sequence and all before it are on the disk; the node does not know yet."""
+        """Writes up to ``sequence`` are durable; the node has not been told yet."""
 
     def on_applied(self, node: SimNode, entries: list[Entry], results: list[Any]) -> None:
-        """The state machines have taken these entries."""
+        """The state machines have applied these entries."""
 
     def on_effect(self, node: str, resource: str, token: FencingToken) -> None:
-        """A call of an effect is about to leave a node."""
+        """A node is about to send an ``execute`` call."""
 
     def on_resource(self, call: ResourceCall) -> None:
-        """A call has reached a resource, and the resource has decided."""
+        """A resource has accepted or rejected a call."""
 
     def on_restored(self, resource: OutsideResource) -> None:
-        """A resource has gone back to an old backup of its own."""
+        """A resource was restored from a backup."""
 
     def on_invoked(self, invocation: Invocation) -> None:
         """A client has sent a request."""
 
     def on_answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
-        """A client has got its answer; None: it has given up waiting."""
+        """A client has received an answer, or stopped waiting (None)."""
 
 
 class Hooks:
@@ -74,7 +68,6 @@ class Hooks:
         self.failed = failed
         self.node_started: list[Callable[[SimNode], None]] = []
         self.node_ended: list[Callable[[SimNode, str], None]] = []
-        self.before_step: list[Callable[[SimNode, Event], None]] = []
         self.on_step: list[Callable[[SimNode, Summary, Event, Effects], None]] = []
         self.on_role: list[Callable[[SimNode, RoleChange], None]] = []
         self.on_sent: list[Callable[[str, str, Message], None]] = []

@@ -1,4 +1,4 @@
-"""Logging in a simulation: warnings become lines of the trace, everything below costs next to nothing."""
+"""Log capture for simulations."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ...raft.logs import Sink, redirect
 
 @contextmanager
 def logging_to(line: Sink) -> Iterator[None]:
-    """Within it, ``line(level, event)`` gets what is logged as a warning or worse, and nothing is printed."""
+    """Send warnings and errors to ``line(level, event)`` and print nothing."""
     before = redirect(line, "warning")
     try:
         yield

@@ -1,9 +1,6 @@
-"""The embedder's state machine in a simulation: named registers and lists, for histories that can be judged.
+"""The simulated application's state machine: named registers and lists, for linearizability checks.
 
-An entry is a JSON array: ``["write", key, value]``, ``["cas", key, from, to]`` or ``["append", key, value]``.
-What it returns is JSON: null, or for a cas whether it held. Every key is a register or a list, by what is
-done to it; reading one that nobody touched gives null. Anything else that a plain proposal holds is only
-counted.
+Entries and results are JSON. A cas returns whether it matched. Unrecognised entries are only counted.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ from ...raft.core.errors import StorageCorrupt
 
 
 class Registers:
-    """``ports.Machine``, and the question ``registers.read``."""
+    """``ports.Machine``, and the query ``registers.read``."""
 
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
@@ -39,12 +36,11 @@ class Registers:
                 self.values[key] = value
                 return b"true"
             case ["append", str(key), value]:
-                # A new list each time: what a snapshot has captured does not change under it.
+                # Copy the list, because a snapshot may still refer to the old one.
                 self.values[key] = [*(self.values.get(key) or []), value]
         return b"null"
 
     def read(self, parameters: dict[str, Any]) -> dict[str, Any]:
-        """``key``: its value."""
         return {"value": self.values.get(parameters["key"])}
 
     def state_digest(self) -> bytes:
@@ -78,15 +74,12 @@ class Registers:
 
 
 def write(key: str, value: Any) -> bytes:
-    """The entry of a write."""
     return json.dumps(["write", key, value]).encode()
 
 
 def cas(key: str, expected: Any, value: Any) -> bytes:
-    """The entry that writes ``value`` if ``expected`` stands there."""
     return json.dumps(["cas", key, expected, value]).encode()
 
 
 def append(key: str, value: Any) -> bytes:
-    """The entry that puts ``value`` at the end of the list."""
     return json.dumps(["append", key, value]).encode()

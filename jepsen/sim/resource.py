@@ -1,8 +1,6 @@
-"""An outside resource: it outlives every node, and keeps a record of every call that reached it.
+"""An external resource: :class:`FakeResource` with outages, lost answers and a record of every call.
 
-Behind it stands the real in-memory resource, with fence, dedupe and lanes. Around it is a way there and
-a way back, on which calls can be slow, lost, or answered too late. A call that has left its process
-arrives even if the process is gone by then, and even if another leads since: a *zombie*.
+A call in flight arrives even if its process has died. If a newer leader was elected meanwhile, it is a *zombie*.
 """
 
 from __future__ import annotations
@@ -28,12 +26,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-QUESTIONS = frozenset({"fence", "query"})
-"""Kinds of calls that only look."""
+READ_ONLY = frozenset({"fence", "query"})
 
 
 class ResourceSpec(NamedTuple):
-    """What a resource is. ``effects`` are names, or functions by name that may raise as handlers do."""
+    """``effects`` lists names, or maps them to functions that may raise as handlers do."""
 
     name: str = "ledger"
     effects: Mapping[str, Effect] | tuple[str, ...] = ("credit",)
@@ -45,27 +42,26 @@ class ResourceSpec(NamedTuple):
     settings: ResourceSettings = ResourceSettings()
     dispatch: DispatchPolicy = DispatchPolicy()
     queryable: bool = False
-    """Whether it can be asked what has become of an operation. One that is not fenced cannot, for an attempt may come
-    after the answer."""
+    """Whether it answers queries about operations. Needs a fence, or an attempt could arrive after the answer."""
 
 
 class AttemptRecord(NamedTuple):
-    """One attempt of a call, and what the resource decided about it."""
+    """One attempt of a call, and its outcome."""
 
     operation_id: str
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
     lane: str
     number: int
     digest: bytes
-    """Of the command, as the log has it."""
+    """The digest of the command in the log."""
     payload_digest: bytes
-    """Of the bytes that arrived here: 8 bytes."""
+    """The digest of the payload as received."""
     outcome: AttemptOutcome | None
-    """None: the call was refused as a whole."""
+    """None if the whole call was rejected."""
 
 
 class ResourceCall(NamedTuple):
-    """One call that reached a resource. Times are nanoseconds of the world."""
+    """A call that reached a resource."""
 
     number: int
     time_ns: int
@@ -73,26 +69,26 @@ class ResourceCall(NamedTuple):
     sent_ns: int
     resource: str
     kind: str
-    """``claim``, ``execute`` or ``fence``."""
+    """``claim``, ``execute``, ``fence`` or ``query``."""
     node: str
     boot: int
     token: FencingToken
     holder: str
     decision: str
-    """``accepted``, or the code of the error that it was refused with."""
+    """``accepted``, or an error code."""
     attempts: tuple[AttemptRecord, ...]
     zombie: bool
     """A leader of a later term had been elected when it arrived."""
 
     @property
     def only_asks(self) -> bool:
-        """It carries no token and changes nothing: anybody may send it."""
-        return self.kind in QUESTIONS
+        """Whether it is read-only, and so needs no token."""
+        return self.kind in READ_ONLY
 
 
 @dataclass(slots=True, eq=False)
 class Request:
-    """A call under way."""
+    """A call in flight."""
 
     kind: str
     node: str
@@ -109,8 +105,6 @@ NO_TOKEN = FencingToken(0, 0)
 
 
 class OutsideResource:
-    """One resource. ``outside`` is the thread of the world."""
-
     def __init__(
         self,
         spec: ResourceSpec,
@@ -120,31 +114,27 @@ class OutsideResource:
         *,
         cluster_id: str,
         newest_token: Callable[[], FencingToken],
-        record: Callable[[ResourceCall], None],
     ) -> None:
         self.spec = spec
         self.name = spec.name
         self.settings = spec.settings
         self.store = MemoryStore()
         self.calls: list[ResourceCall] = []
-        """Everything that was decided here, in order."""
         self.events: list[tuple[int, str]] = []
-        """(nanoseconds, what) of restarts, restores and outages."""
+        """(time, description) of restarts, restores and outages."""
         self.zombies = 0
-        """Calls that arrived after a later leader had been elected."""
         self.unreached: dict[str, None] = {}
-        """Nodes whose calls do not arrive here, nor answers there."""
+        """Nodes that are partitioned from this resource."""
         self.hanging = False
         self.lost_answers = 0
-        """So many answers of calls that were executed get lost from now on."""
-        self._lost_untold = False
+        """The number of answers still to drop."""
+        self._lose_silently = False
         self.outside = outside
         self._chance = chance
         self.hooks = hooks
         self._newest_token = newest_token
-        self._record = record
         self._connections = 0
-        """Raised when all connections break; what came on an earlier one gets no answer."""
+        """Incremented when all connections break."""
         self._open: dict[Request, None] = {}
         self._held: list[Request] = []
         self.inner = FakeResource(
@@ -160,7 +150,7 @@ class OutsideResource:
     # -- faults -------------------------------------------------------------------------------------
 
     def go_down(self) -> None:
-        """From now on every call is turned away at once; those under way break."""
+        """Break all connections and refuse new calls."""
         self._note("down")
         self.store.down = True
         self._break_connections()
@@ -170,19 +160,19 @@ class OutsideResource:
         self.store.down = False
 
     def restart(self) -> None:
-        """All connections break. What was decided stands; what was under way is gone, or its answer is."""
+        """Break all connections. A call in flight may still execute, but gets no answer."""
         self._note("restarted")
         self.hanging = False
         self._held.clear()
         self._break_connections()
 
     def hang(self) -> None:
-        """Calls arrive and nothing happens, until ``go_on`` or ``restart``."""
+        """Hold incoming calls until ``go_on`` or ``restart``."""
         self._note("hangs")
         self.hanging = True
 
     def go_on(self) -> None:
-        """What has waited is executed now, by whomever it was sent."""
+        """Execute the held calls."""
         self._note("goes on")
         self.hanging = False
         held, self._held = self._held, []
@@ -190,23 +180,21 @@ class OutsideResource:
             self.outside.call_after_ns(self._service_ns(), self._act, request, self._connections)
 
     def lose_answers(self, count: int = 1, *, told: bool = True) -> None:
-        """The next ``count`` calls are executed and their answers lost. ``told``: the connection breaks at
-        once, and the caller knows that it does not know; else it waits until its patience ends."""
+        """Drop the next ``count`` answers. With ``told`` the caller sees a reset, otherwise a timeout."""
         self.lost_answers = count
-        self._lost_untold = not told
+        self._lose_silently = not told
 
     def backup(self) -> MemoryStore:
-        """What a backup made now would hold."""
         made = MemoryStore()
         vars(made).update({name: copy(value) for name, value in vars(self.store).items()})
         return made
 
     def restore(self, backup: MemoryStore) -> None:
-        """Go back to an old backup of its own: the fence and the memory of operations go back with it."""
+        """Restore a backup, which also rolls back the fence and the deduplication records."""
         self._note(f"restored to {len(backup.operations)} of {len(self.store.operations)} operations")
         vars(self.store).update({name: copy(value) for name, value in vars(backup).items()}, down=self.store.down)
-        for look in self.hooks.on_restored:
-            look(self)
+        for hook in self.hooks.on_restored:
+            hook(self)
         self._break_connections()
 
     def _note(self, what: str) -> None:
@@ -222,7 +210,6 @@ class OutsideResource:
     # -- calls --------------------------------------------------------------------------------------
 
     def arrive(self, request: Request) -> None:
-        """A call has come all the way here."""
         if request.node in self.unreached:
             return
         if self.store.down:
@@ -240,9 +227,9 @@ class OutsideResource:
         return settings.service_min_ns + int(self._chance.random() * settings.service_spread_ns)
 
     def _act(self, request: Request, connections: int) -> None:
-        """The atomic step: decide, and do it."""
+        """Execute a call atomically and answer it."""
         if connections != self._connections and self._chance.random() < 0.5:
-            return  # The connection broke before it had begun. Otherwise it is executed, for nobody.
+            return  # After a reset, half of the calls are dropped and half execute unanswered.
         result: Any = None
         error: FencepostError | None = None
         inner = self.inner
@@ -257,20 +244,20 @@ class OutsideResource:
                 result = _run_now(inner.fence())
         except FencepostError as raised:
             error = raised
-        self._keep(request, result, error)
+        self._record(request, result, error)
         if request not in self._open:
             return
         del self._open[request]
         if self.lost_answers:
             self.lost_answers -= 1
-            if self._lost_untold:
+            if self._lose_silently:
                 return
             result, error = None, ResourceUnavailable(f"resource {self.name!r}: connection reset")
         if request.node not in self.unreached:
             request.reply(result, error)
 
-    def _keep(self, request: Request, result: Any, error: FencepostError | None) -> None:
-        zombie = request.kind not in QUESTIONS and request.token < self._newest_token()
+    def _record(self, request: Request, result: Any, error: FencepostError | None) -> None:
+        zombie = request.kind not in READ_ONLY and request.token < self._newest_token()
         attempts = request.attempts if request.kind == "execute" else ()
         outcomes = result if attempts and error is None else [None] * len(attempts)
         call = ResourceCall(
@@ -300,16 +287,15 @@ class OutsideResource:
         )
         self.calls.append(call)
         self.zombies += zombie
-        self._record(call)
         for hook in self.hooks.on_resource:
             hook(call)
 
 
 def _run_now(work: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that waits for nothing."""
+    """Run a coroutine that never suspends."""
     try:
         work.send(None)
     except StopIteration as ended:
         result: T = ended.value
         return result
-    raise AssertionError("the atomic step of a resource waited for something")
+    raise AssertionError("the atomic step of a resource must not suspend")

@@ -1,16 +1,11 @@
-"""What has happened: its hash, and its last events as lines.
+"""A hash of every event of a run, and its last events, formatted on demand::
 
-Every event of a run goes into the hash as a few numbers, so two runs with one hash were the same run.
-The last events are kept as values and made into text only when somebody reads them. A line::
+    1234.567890  n2  leader t7 vote n2 log 120:7 durable 118 commit 117   <event>
+                     -> <effect>
 
-        1234.567890  n2  leader    t7 vote n2 log 120:7 durable 118 commit 117   <event>
-                                                                                 -> <what the step asked for>
-
-are milliseconds since the world began, the node, its role, term and vote *after* the event, the last
-index and term of its log, how far the log is durable there and known to be committed, and the event.
-A step that wrote nothing, applied nothing and changed no role leaves the middle columns empty.
-Lines without an event are what the world did: faults, starts and ends of processes, what
-nodes logged as warnings, calls of resources, what clients asked and heard.
+The columns are milliseconds since the start, the node, and its state after the event: role, term, vote, last log
+index and term, durable index and commit index. The state is omitted if the step wrote nothing, applied nothing and
+changed no role. Other lines show faults, process starts and exits, logged warnings and resource calls.
 """
 
 from __future__ import annotations
@@ -18,32 +13,27 @@ from __future__ import annotations
 import hashlib
 from array import array
 from collections import deque
-from typing import Any, get_args
+from typing import get_args
 
 from ...raft.core.events import Effects, Event
 from ...raft.core.state import RaftState
 
 LINES = 200
 HASH_AFTER = 4096
-"""Numbers are gathered until there are so many, then hashed together."""
+"""Numbers are hashed in batches of this size."""
 
 _KINDS: dict[type, int] = {kind: number for number, kind in enumerate(get_args(Event), 1)}
-_COLUMNS = "{0} t{1} vote {2} log {3}:{4} durable {5} commit {6}"
 
 
 class Trace:
-    """The record of one run."""
-
-    def __init__(self, lines: int = LINES) -> None:
-        self._lines: deque[tuple[Any, ...]] = deque(maxlen=lines)
+    def __init__(self) -> None:
+        self._lines: deque[tuple[int, str, tuple[object, ...], Effects | None]] = deque(maxlen=LINES)
         self._keep = self._lines.append
         self._numbers: list[int] = []
         self._hash = hashlib.blake2b(digest_size=16)
 
-    # -- the hash -----------------------------------------------------------------------------------
-
     def mix(self, *numbers: int) -> None:
-        """Put numbers of 64 bits into the hash."""
+        """Add 64-bit integers to the hash."""
         self._numbers += numbers
         if len(self._numbers) >= HASH_AFTER:
             self._flush()
@@ -58,72 +48,45 @@ class Trace:
         self._flush()
         return self._hash.hexdigest()
 
-    # -- the lines ----------------------------------------------------------------------------------
-
     def step(self, now_ns: int, number: int, raft: RaftState, event: Event, effects: Effects | None) -> None:
-        """A step of the core of the node with this number; ``effects`` None: it raised."""
-        numbers = self._numbers
-        numbers += (now_ns, number, _KINDS[type(event)], raft.current_term, raft.commit_index)
-        if len(numbers) >= HASH_AFTER:
-            self._flush()
-        if effects is not None and not effects.persist and not effects.apply_to and not effects.role_changes:
-            # Most steps of a run are heartbeats: they change nothing that the columns show.
-            self._keep((now_ns, raft.node_id, event, effects, None))
-            return
-        log = raft.log
-        self._keep(
-            (
-                now_ns,
-                raft.node_id,
-                event,
-                effects,
-                (
-                    raft.role,
-                    raft.current_term,
-                    raft.voted_for,
-                    log.last_index,
-                    log.last_term,
-                    raft.durable_index,
-                    raft.commit_index,
-                ),
+        """Record a core step of node ``number``. ``effects`` is None if the step raised."""
+        self.mix(now_ns, number, _KINDS[type(event)], raft.current_term, raft.commit_index)
+        state = ""
+        # Most steps are heartbeats, which change none of the columns.
+        if effects is None or effects.persist or effects.apply_to or effects.role_changes:
+            state = (
+                f"{raft.role.value} t{raft.current_term} vote {raft.voted_for or '-'} "
+                f"log {raft.log.last_index}:{raft.log.last_term} "
+                f"durable {raft.durable_index} commit {raft.commit_index}"
             )
-        )
+        self._keep((now_ns, raft.node_id, (state.ljust(68), event), effects))
 
     def tell(self, now_ns: int, name: str, *what: object) -> None:
-        """A line that does not go into the hash."""
-        self._keep((now_ns, name, what))
+        """Add a line without hashing it."""
+        self._keep((now_ns, name, what, None))
 
     def note(self, now_ns: int, name: str, *what: object) -> None:
-        """A line of the world's. What it says must not depend on the machine or its process."""
-        self._keep((now_ns, name, what))
+        """Add a line and hash it. Its text must be deterministic."""
+        self._keep((now_ns, name, what, None))
         text = f"{name} {what}" if len(what) != 1 else f"{name} {what[0]}"
         self._hash.update(b"%d %s" % (now_ns, text.encode()))
 
-    def story(self, last: int = LINES) -> str:
+    def story(self) -> str:
         """The last events, oldest first."""
         lines: list[str] = []
-        for line in list(self._lines)[-last:]:
-            now_ns, name = line[0], line[1]
-            if len(line) == 3:
-                lines.append(f"{now_ns / 1e6:13.6f}  {name:4} {' '.join(map(str, line[2]))}")
-                continue
-            event, effects, state = line[2:]
-            columns = ""
-            if state is not None:
-                role, term, vote, *rest = state
-                columns = _COLUMNS.format(role.value, term, vote or "-", *rest)
-            lines.append(f"{now_ns / 1e6:13.6f}  {name:4} {columns:68} {event}")
+        for now_ns, name, words, effects in self._lines:
+            lines.append(f"{now_ns / 1e6:13.6f}  {name:4} {' '.join(map(str, words))}")
             if effects is not None:
-                lines += [f"{'':20}-> {what}" for what in _asked(effects)]
+                lines += [f"{'':20}-> {what}" for what in _describe(effects)]
         return "\n".join(lines)
 
 
-def _asked(effects: Effects) -> list[object]:
-    """What a step asked for, in the order in which it is carried out; what it did not ask for is left out."""
-    asked: list[object] = [*effects.persist, *effects.sends]
+def _describe(effects: Effects) -> list[object]:
+    """A step's non-empty effects, in execution order."""
+    items: list[object] = [*effects.persist, *effects.sends]
     for name in effects.__slots__:
         value = getattr(effects, name)
         if name in ("persist", "sends") or not value:
             continue
-        asked.append(f"{name}: {value}")
-    return asked
+        items.append(f"{name}: {value}")
+    return items

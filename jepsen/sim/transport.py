@@ -1,8 +1,7 @@
-"""What a node's process has of the network: ``ports.Transport``, and the real judgement of peers.
+"""``ports.Transport`` over simulated links, with the real handshake checks (:class:`Acquaintances`).
 
-Whom the node has met, and whom it lets in, is the real :class:`Acquaintances`; sending goes to the
-simulated links. As in the real transport, a node sends on the connection that it dialled, and to a node
-that it does not dial on the one that came from there.
+As in the real transport, a node sends on the connection it dialled, or on the incoming one if it does not dial that
+peer.
 """
 
 from __future__ import annotations
@@ -46,11 +45,11 @@ class SimTransport:
         self._client_addresses = {self.name: local.client_address}
 
     def start(self) -> None:
-        """Listen. Whom to dial, ``set_peers`` says."""
+        """Start listening; ``set_peers`` starts dialling."""
         self._network.dialling.joined(self)
 
     def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None:
-        """Dial these nodes and no others; ``retired`` are turned away. An address is nothing but a name here."""
+        """Dial exactly these nodes, by name, and reject ``retired`` ones."""
         dialling = self._network.dialling
         acquaintances = self._acquaintances
         names = [name for name in addresses if name != self.name]
@@ -90,7 +89,7 @@ class SimTransport:
         return hello_to_peer(self._local, peer)
 
     def greeted(self, hello: Hello) -> Welcome:
-        """Raises what turns the peer away."""
+        """Raises if the dialling peer is rejected."""
         self._acquaintances.greeted(hello)
         error = self._turned_away.pop(hello.node_id, None)
         if error is not None:
@@ -99,17 +98,17 @@ class SimTransport:
         return welcome_to_peer(self._local)
 
     def welcomed(self, peer: str, welcome: Welcome) -> None:
-        """Raises what makes this end hang up."""
+        """Raises if the accepting peer is rejected."""
         self._acquaintances.welcomed(peer, welcome)
         self._client_addresses[peer] = welcome.client_address
 
     def told(self, error: FencepostError) -> None:
-        """Why the other end does not let this node in."""
+        """Handle a rejection by the peer."""
         if isinstance(error, AcknowledgedLost):
             self.handler.fail(error)
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
-        """As the real one: close the connections, and say why when the peer comes again."""
+        """Close the connections to a peer, and reject its next handshake with ``error``."""
         self._turned_away[peer] = error
         for ends in ((self.name, peer), (peer, self.name)):
             link = self._network.links.get(ends)

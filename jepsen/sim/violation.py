@@ -1,7 +1,7 @@
-"""What ends a run: something that must hold did not."""
+"""The error that fails a run."""
 
 from __future__ import annotations
 
 
 class Violation(AssertionError):
-    """The text has the seed and the events that led to it."""
+    """Its message has the seed and the last events."""

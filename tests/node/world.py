@@ -13,9 +13,9 @@ from structlog.testing import capture_logs
 
 from fencepost.jepsen.sim import node as sim_node
 from fencepost.jepsen.sim import resource as sim_resource
+from fencepost.jepsen.sim import world as sim_world
 from fencepost.jepsen.sim.memory_resource import Effect, FakeResource, MemoryStore
 from fencepost.jepsen.sim.process import Process
-from fencepost.jepsen.sim.processes import Processes
 from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.messages import Message, PreVote
@@ -166,7 +166,7 @@ class SimNode(sim_node.SimNode):
         return self.machine.operations[operation_id]
 
 
-class World(Processes):
+class World(sim_world.World):
     """Sync to use: ``advance`` runs everything that happens meanwhile."""
 
     def __init__(
@@ -216,8 +216,7 @@ class World(Processes):
 
     def join(self, name: str) -> SimNode:
         """A new node that waits to be added to the cluster."""
-        self._add_host(name, ())
-        self.names.append(name)
+        self.add_node(name)
         return self.start(name)
 
     def crash(self, name: str, *, keep_some: bool = False) -> None:

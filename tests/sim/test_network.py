@@ -230,7 +230,7 @@ def test_no_damage_ever_makes_another_message() -> None:
 
 
 def test_a_stream_that_lets_a_wrong_message_through_fails_the_run() -> None:
-    with pytest.raises(Violation, match="damage made a message"):
+    with pytest.raises(Violation, match="corruption produced a message"):
         ByteStream().feed(encode_message(MESSAGES[1]), MESSAGES[0])
 
 

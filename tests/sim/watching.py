@@ -38,7 +38,7 @@ class Watcher(Observer):
     def on_delivered(self, source: str, to: str, message: Message) -> None:
         self.delivered.append((source, to, message))
 
-    def before_step(self, node: Any, event: Event) -> None:
+    def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
         if isinstance(event, Unreachable):
             self.unreachable.append((node.name, event.peer))
 
