@@ -1,4 +1,4 @@
-"""What to type next when a majority is missing: which nodes are down, and how to start one."""
+"""Suggests which node to start when a majority is down."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ _DOWN = ("connection refused", "no answer")
 
 def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Path]) -> None:
     """If ``error`` shows that a majority is down, suggest starting a node. ``folders`` are searched for its file."""
-    said = dict(line.split("  ", 1) for line in error.tried if "  " in line)
-    down = [address for address in endpoints if said.get(address, "").startswith(_DOWN)]
+    answers = dict(line.split("  ", 1) for line in error.tried if "  " in line)
+    down = [address for address in endpoints if answers.get(address, "").startswith(_DOWN)]
     need = len(endpoints) // 2 + 1
     if not down or len(endpoints) - len(down) >= need:
         return

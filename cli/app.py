@@ -1,11 +1,11 @@
-"""What every command shares: global options anywhere on the line, help that opens with examples,
-errors as exit codes, signals, and one place where asyncio is started.
-"""
+"""Shared by all commands: global options, help with examples, exit codes, signals and the event loop."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import importlib
+import inspect
 import os
 import re
 import shlex
@@ -14,8 +14,8 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -34,6 +34,8 @@ T = TypeVar("T")
 LEFTOVER_THREADS_S = 1.0
 """How long a finished process waits for its remaining threads."""
 
+PATH = click.Path(path_type=Path)
+
 _ARGUMENTS = "fencepost.arguments"
 _FLAGS = "fencepost.flags"
 _SESSION = "fencepost.session"
@@ -51,7 +53,6 @@ class Signalled(BaseException):
     """A signal ended the command: the exit code is 128 + its number."""
 
     def __init__(self, number: int) -> None:
-        super().__init__(number)
         self.number = number
 
 
@@ -76,6 +77,12 @@ class Session:
             cluster_id=self.settings.cluster_id,
             timeout_s=self.settings.timeout_s(timeout_s),
         )
+
+    def log_to_stderr(self, level: str, *, server: bool = False) -> None:
+        from ..runtime.logs import configure_logging
+
+        level = "debug" if server and self.settings.verbose else level
+        configure_logging(level, colored=self.render.colored(sys.stderr), server=server)
 
     def deadline(self, default_s: float) -> float:
         """The monotonic time at which ``--timeout`` expires, counted from now."""
@@ -188,6 +195,20 @@ class FencepostCommand(_Documented):
             raise
 
 
+def subcommand(name: str | None = None, **attributes: Any) -> Callable[[Callable[..., Any]], click.Command]:
+    """Declare a leaf command. Its function takes the session first, may be async, and may return an exit code."""
+
+    def declare(function: Callable[..., Any]) -> click.Command:
+        @functools.wraps(function)
+        def invoke(**arguments: Any) -> Any:
+            call = functools.partial(function, current_session(), **arguments)
+            return run_async(call) if inspect.iscoroutinefunction(function) else call()
+
+        return click.command(name, FencepostCommand, **attributes)(invoke)
+
+    return declare
+
+
 class FencepostGroup(_Documented, click.Group):
     """A group that imports each command on first use, to keep start-up fast."""
 
@@ -219,7 +240,7 @@ class FencepostGroup(_Documented, click.Group):
 
 
 class RootGroup(FencepostGroup):
-    """The command ``fencepost``: turns whatever happens into an exit code and an error text."""
+    """The ``fencepost`` command. Turns every exception into a message and an exit code."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[_ARGUMENTS] = list(args)
@@ -253,8 +274,8 @@ class RootGroup(FencepostGroup):
             return UsageProblem.exit_code
         except click.UsageError as error:
             context = error.ctx.command_path if error.ctx is not None else prog_name
-            said = error.format_message().rstrip(".")
-            usage = UsageProblem(f"{said}; nothing was sent", next_step=f"{context} --help")
+            message = error.format_message().rstrip(".")
+            usage = UsageProblem(f"{message}; nothing was sent", next_step=f"{context} --help")
             error_renderer(arguments).error(usage)
             return usage.exit_code
         except (click.Abort, KeyboardInterrupt):
@@ -277,7 +298,7 @@ class RootGroup(FencepostGroup):
 
 
 def error_renderer(arguments: Sequence[str]) -> Renderer:
-    """A renderer for errors that does not depend on the settings being right."""
+    """A renderer that works even if the settings are invalid."""
     chosen = {"output": os.environ.get("FENCEPOST_OUTPUT", ""), "color": os.environ.get("FENCEPOST_COLOR", "")}
     for at, argument in enumerate(arguments):
         following = arguments[at + 1] if at + 1 < len(arguments) else ""
@@ -320,7 +341,7 @@ def run_async(
         return runner.run(_until_signal(make))
 
 
-def end_at_last(code: int) -> threading.Timer:
+def schedule_exit(code: int) -> threading.Timer:
     """Force an exit after :data:`LEFTOVER_THREADS_S`, unless the timer is cancelled.
 
     Python joins its threads at exit, and one that is stuck in a database or on a disk would block that forever.
@@ -350,11 +371,21 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     except asyncio.CancelledError:
         if received:
             raise Signalled(received[0]) from None
-        task.cancel()
         raise
     finally:
         for number in numbers:
             loop.remove_signal_handler(number)
+
+
+@asynccontextmanager
+async def in_background(work: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[None]]:
+    """Run ``work`` until the block ends."""
+    task = asyncio.create_task(work)
+    try:
+        yield task
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
 
 
 # -- confirmation -----------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""What the client commands run with: flag, environment, context, file, default, in that order.
+"""Client settings. Precedence: flag, environment, context, file, default.
 
 A client file is TOML: a ``[client]`` table, and ``[contexts.NAME]`` tables with the same keys.
 ``cluster init`` writes one; commands find ``fencepost.toml`` in the working folder, else
@@ -31,6 +31,7 @@ from ..resources.common.settings import (
 from .output import FORMATS
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
+_BOOLEANS = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 
 
 def _parse_endpoints(value: Any, _folder: Path) -> tuple[str, ...]:
@@ -63,7 +64,6 @@ class ClientSettings:
     """Where each setting that is not a default came from, for messages."""
 
     def timeout_s(self, default: float) -> float:
-        """Seconds."""
         return default if self.timeout_ns is None else self.timeout_ns / 1e9
 
 
@@ -80,17 +80,12 @@ def resolve(
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
     problems: list[str] = []
-    layers: list[tuple[str, Mapping[str, Any]]] = [
-        ("flag --{key}", flags),
-        (
-            "environment FENCEPOST_{KEY}",
-            {
-                key: _plain(environment[f"FENCEPOST_{key.upper()}"], described.kind)
-                for key, (_, described) in settings.items()
-                if environment.get(f"FENCEPOST_{key.upper()}")
-            },
-        ),
-    ]
+    variables = {
+        key: _BOOLEANS.get(raw.lower(), raw) if described.kind is BOOL else raw
+        for key, (_, described) in settings.items()
+        if (raw := environment.get(f"FENCEPOST_{key.upper()}"))
+    }
+    layers = [("flag --{key}", flags), ("environment FENCEPOST_{KEY}", variables)]
     context = str(flags.get("context") or environment.get("FENCEPOST_CONTEXT") or "")
     layers += _file_layers(context, folder, environment, any("endpoints" in layer for _, layer in layers))
     for name, layer in layers:
@@ -108,16 +103,10 @@ def resolve(
     return ClientSettings(**values, sources=sources)
 
 
-def _plain(raw: str, kind: Kind) -> Any:
-    if kind is BOOL:
-        return {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}.get(raw.lower(), raw)
-    return raw
-
-
 def _file_layers(
     context: str, folder: Path, environment: Mapping[str, str], has_endpoints: bool
 ) -> list[tuple[str, Mapping[str, Any]]]:
-    """The context and the file, as layers. A context is a name in the file, or a file of its own."""
+    """The context and the file, as layers. A context is a name in the file, or a separate file."""
     layers: list[tuple[str, Mapping[str, Any]]] = []
     as_file = folder / context if context and ("/" in context or context.endswith(".toml")) else None
     if as_file is not None:
@@ -130,8 +119,7 @@ def _file_layers(
         # Unlike Path.is_file, this does not raise in a directory that the user may not search.
         if not os.path.isfile(path) or (optional and not os.access(path, os.R_OK)):
             continue
-        contexts, client = _read(path)
-        known = {name: table for name, table in contexts.items() if isinstance(table, dict)}
+        known, client = _read(path)
         if context and as_file is None and context in known:
             layers.append((f"context {context} of {path}", known[context]))
         layers.append((str(path), client))

@@ -1,4 +1,4 @@
-"""Log entries as people and programs read them: by content, not by bytes."""
+"""Decodes log entries for display."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 
 
 def entry_json(entry: Entry) -> dict[str, Any]:
-    """``{"index", "term", "entry_kind", "time_ns", "bytes", "content"}``. What the content is depends on the kind; of
-    an entry of a newer version it says why it cannot be shown."""
+    """An entry as JSON. The fields of ``content`` depend on its ``type``."""
     return {
         "index": entry.index,
         "term": entry.term,
@@ -107,11 +106,12 @@ def summary(row: Mapping[str, Any]) -> str:
         case "expiry":
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "tick":
-            return "tick: something waited for this time"
+            return "tick: advances cluster time"
         case "retention":
             return f"retention: {retention_text(Retention(content['window_ns']).age_limit_ns, content['ended_max'])}"
         case "configuration":
-            return f"configuration: voters {' '.join(content['voters'])}" + _rest(content)
+            rest = [f", {key} {' '.join(content[key])}" for key in ("outgoing", "learners", "retired") if content[key]]
+            return f"configuration: voters {' '.join(content['voters'])}" + "".join(rest)
         case "embedded":
             return f"embedded, {row['bytes']} bytes"
         case "no-op":
@@ -129,8 +129,3 @@ def _attempts(content: Mapping[str, Any]) -> str:
 
 def _note(content: Mapping[str, Any]) -> str:
     return f": {content['note']}" if content["note"] else ""
-
-
-def _rest(content: Mapping[str, Any]) -> str:
-    parts = [f", {part} {' '.join(content[part])}" for part in ("outgoing", "learners", "retired") if content[part]]
-    return "".join(parts)

@@ -24,9 +24,9 @@ EXPLANATIONS = _load()
 
 
 def describe(code: str) -> dict[str, Any]:
-    """``{"code", "title", "outcome", "exit_code", "text"}``."""
+    """The explanation of an error code, as JSON."""
     title, text = EXPLANATIONS[code]
-    # Some classes live with the part that raises them.
+    # These modules define further error classes.
     importlib.import_module("..transport.client.link", __package__)
     importlib.import_module("..raft.effects.handlers", __package__)
     kind = all_errors().get(code, UsageProblem)

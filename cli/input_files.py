@@ -20,7 +20,7 @@ from ..raft.values import text_encoding
 from .app import UsageProblem
 
 RECORD_CHARACTERS_MAX = 16 << 20
-"""Of one payload file or bulk record. Above the payload limit, as spaces, escapes and other fields count here."""
+"""Per payload file or bulk record. Exceeds the payload limit to allow for spaces, escapes and other fields."""
 TOO_LONG = f"longer than the limit of {RECORD_CHARACTERS_MAX} characters"
 
 _OTHER_FORMATS = {
@@ -36,6 +36,8 @@ _OTHER_FORMATS = {
 def open_source(source: str, stack: ExitStack) -> IO[bytes]:
     """Open ``-`` or ``@FILE``. Raises :class:`UsageProblem`."""
     if source == "-":
+        if sys.stdin is None:
+            raise UsageProblem("standard input is closed; nothing was sent")
         try:
             # A separate reader that is never closed: a thread may hold its lock when the interpreter exits, which
             # for sys.stdin is fatal.

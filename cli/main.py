@@ -1,4 +1,4 @@
-"""The command ``fencepost``. Each command's module is imported only when it is asked for."""
+"""The ``fencepost`` command. Subcommands are imported on first use."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import click
 
-from .app import FencepostGroup, RootGroup, end_at_last
+from .app import FencepostGroup, RootGroup, schedule_exit
 
 HELP = """A replicated outbox, fenced at the resource: committed commands are executed by the active
 leader, and the late write of a deposed leader is refused by the resource.
@@ -175,12 +175,7 @@ def fencepost() -> None:
 
 def main() -> NoReturn:
     """The console script. Ends the process with an exit code that ``fencepost --help`` lists."""
-    code: object = 1
-    try:
-        fencepost.main(prog_name="fencepost")
-        code = 0
-    except SystemExit as end:
-        code = end.code
+    code = fencepost.main(standalone_mode=False)
     if threading.active_count() > 1:
-        end_at_last(code if isinstance(code, int) else int(code is not None))
+        schedule_exit(code)
     sys.exit(code)

@@ -19,7 +19,7 @@ from ..storage.disk import RealDisk
 from ..storage.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.identity import read_identity
 from ..storage.reader import read_log
-from ..storage.snapshot_files import Owner, SnapshotFile
+from ..storage.snapshot_files import Owner
 from ..storage.snapshots import check_log_follows, find_newest, verified
 from .output import Column
 
@@ -84,19 +84,11 @@ def read_contents(contents: Iterable[bytes], last_index: int) -> tuple[OutboxMac
 
 
 def counts_of(machine: OutboxMachine) -> dict[str, dict[str, int]]:
-    """How many commands there are, by resource and state; states without any are left out."""
+    """Non-zero command counts, by resource and state."""
     return {
         resource: {state.value: number for state in OperationState if (number := counts[state])}
         for resource, counts in sorted(machine.counts.items())
     }
-
-
-def newest_snapshot(root: Path, identity: Identity) -> SnapshotFile | None:
-    """Raises StorageCorrupt, StorageFormatUnknown, StorageError."""
-    disk = RealDisk()
-    if not is_directory(disk, root / SNAPSHOTS):
-        return None
-    return find_newest(disk, root / SNAPSHOTS, Owner(bytes.fromhex(identity.instance_id), identity.incarnation))
 
 
 def committed_state(path: Path) -> tuple[Identity, SavedState]:
@@ -109,8 +101,10 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
     identity = read_identity(disk, root)
     # Read the log first: a snapshot that a running node publishes in between leaves no gap.
     log = read_log(root, disk)
-    file = newest_snapshot(root, identity)
-    check_log_follows(root / SNAPSHOTS, None if file is None else file.label, log)
+    owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
+    file = find_newest(disk, root / SNAPSHOTS, owner) if is_directory(disk, root / SNAPSHOTS) else None
+    base = None if file is None else file.label
+    check_log_follows(root / SNAPSHOTS, base, log)
     if file is not None and log.commit_index <= file.label.last_index:
         return identity, SavedState(file.label, verified(disk, file), max(log.last_index, file.label.last_index))
     if not log.commit_index:
@@ -118,7 +112,6 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
             f"in the log of {path} nothing is known to be committed", next_step="use another node's directory"
         )
     _, _, applier = machines()
-    base = None if file is None else file.label
     if file is not None:
         applier.adopt(applier.prepare(verified(disk, file)), file.label.last_index)
     committed = [entry for entry in log.entries if applier.last_applied < entry.index <= log.commit_index]
@@ -137,7 +130,7 @@ def _label(identity: Identity, base: Snapshot | None, entries: list[Entry]) -> S
     return Snapshot(last.index, last.term, last.time_ns, found[1], found[0])
 
 
-# -- shown ------------------------------------------------------------------------------------------
+# -- display ----------------------------------------------------------------------------------------
 
 
 MEMBERS = Column("members", lambda row: members_text(row["configuration"]))

@@ -40,7 +40,7 @@ FORMATS = ("table", "json", "jsonl", "tsv")
 
 @dataclass(frozen=True)
 class Column:
-    """One column of a table: ``read`` takes a row as it is in the JSON and gives its text."""
+    """A table column. ``read`` extracts the cell from a JSON row."""
 
     title: str
     read: Callable[[Mapping[str, Any]], Any]
@@ -49,6 +49,10 @@ class Column:
     def of(cls, title: str, key: str = "") -> Column:
         key = key or title.lower().replace(" ", "_")
         return cls(title, lambda row: row.get(key))
+
+    @classmethod
+    def fixed(cls, title: str, value: Any) -> Column:
+        return cls(title, lambda _: value)
 
 
 Columns = Sequence[Column | str]
@@ -97,12 +101,16 @@ class Renderer:
             for line in footer:
                 self._out(line)
 
+    def show_text(self, kind: str, body: Mapping[str, Any], lines: Sequence[str]) -> None:
+        """Print a document, or ``lines`` in place of its table."""
+        self.show(kind, body, () if self.format == "table" else list(body), footer=lines)
+
     def stream(self, kind: str, row: Mapping[str, Any]) -> None:
-        """One document of an endless result: a JSON line."""
+        """Print one JSON line."""
         self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **row}))
 
     def follow(self, kind: str, rows: Sequence[Mapping[str, Any]], columns: Columns) -> None:
-        """Print further rows of an endless result. Both JSON formats get one document per line."""
+        """Print further rows of a stream. Both JSON formats get one document per line."""
         resolved = [self._column(column) for column in columns]
         if not self.machine and not self._has_header:
             self._has_header = True
@@ -128,16 +136,12 @@ class Renderer:
         return Column(title, lambda row: token_text(row.get(title))) if title == "token" else Column.of(title, key)
 
     def line(self, text: str) -> None:
-        """A line for people, on stdout; nothing when a program reads it."""
+        """Print a line on stdout, unless the format is JSON."""
         if not self.machine:
             self._out(text)
 
-    def raw(self, text: str) -> None:
-        """Text that is the result itself, whatever the format (a completion script)."""
-        self._out(text)
-
     def clear(self) -> None:
-        """Before the next picture of a watching command: only on a terminal."""
+        """Clear the screen, if stdout is a terminal."""
         if self.format == "table" and sys.stdout.isatty():
             self._out("\x1b[H\x1b[2J", end="")
 
@@ -159,8 +163,7 @@ class Renderer:
         return not os.environ.get("NO_COLOR") and stream.isatty() and os.environ.get("TERM") != "dumb"
 
     def time(self, ns: int | None) -> str:
-        """A time in nanoseconds since the epoch: how long ago, or ISO 8601 in UTC (always in TSV, which
-        programs read)."""
+        """Format nanoseconds since the epoch as an age, or as ISO 8601 in UTC (always in TSV)."""
         if not ns:
             return ""
         if self._time_style == "iso" or self.format == "tsv":
@@ -171,12 +174,12 @@ class Renderer:
     # -- stderr -------------------------------------------------------------------------------------
 
     def notice(self, text: str, kind: str = "Notice", **fields: Any) -> None:
-        """Something worth knowing beside the result. Silent with ``-q``."""
+        """Print a notice, unless ``-q`` was given."""
         if not self.quiet:
             self._say(text, text, kind=kind, **fields)
 
     def warning(self, text: str) -> None:
-        """Something that is wrong beside the result. Said with ``-q`` too."""
+        """Print a warning, even with ``-q``."""
         self._say(text, f"{self.style('warning', '33', sys.stderr)}: {text}", kind="Warning")
 
     def _say(self, text: str, shown: str, kind: str, **fields: Any) -> None:
@@ -184,7 +187,7 @@ class Renderer:
         self._err(json.dumps(document) if self.machine else shown)
 
     def error(self, error: FencepostError) -> None:
-        """An error: its code, whether anything was committed, what each place answered, what to type next."""
+        """Print the code, whether anything was committed, what was tried, and the next step."""
         explain = f"fencepost explain {error.code}"
         if self.machine:
             body = {**error.as_dict(), "explain": explain, "committed": committed(error), "exit_code": error.exit_code}
@@ -194,8 +197,8 @@ class Renderer:
         self._err(f"{title}: {error.message}")
         for line in error.tried:
             self._err(f"  {line}")
-        said = "committed" in error.message or "nothing was sent" in error.message
-        if not said and _about_a_command(error):
+        stated = "committed" in error.message or "nothing was sent" in error.message
+        if not stated and _about_a_command(error):
             self._err(f"  {_COMMITTED[committed(error)]}")
         if explain not in error.next_step:
             self._err(f"  see: {explain}")
@@ -224,16 +227,16 @@ class Renderer:
 
 
 def drop_stdout() -> None:
-    """After the reader of stdout has gone: what is still buffered goes nowhere, quietly."""
+    """Discard further output after a broken pipe."""
     sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 - lives as long as the process
 
 
-class Unended(OutcomeUnknown):
-    """Known to be in the log, and not known to have ended."""
+class Unfinished(OutcomeUnknown):
+    """The command is committed, but its outcome is unknown."""
 
 
-class HalfDone(NotCaughtUp):
-    """A node was added as a learner, which is committed, and is no voter yet."""
+class NotPromoted(NotCaughtUp):
+    """The node was added as a learner, but not promoted."""
 
 
 _COMMITTED = {
@@ -244,8 +247,8 @@ _COMMITTED = {
 
 
 def committed(error: FencepostError) -> str:
-    """``yes``, ``no`` or ``unknown``: whether what was asked for is in the log."""
-    if isinstance(error, (CommandFailed, HalfDone, Unended)):
+    """``yes``, ``no`` or ``unknown``: whether the request is in the log."""
+    if isinstance(error, (CommandFailed, NotPromoted, Unfinished)):
         return "yes"
     if error.outcome is Outcome.UNKNOWN:
         return "unknown"
@@ -253,7 +256,7 @@ def committed(error: FencepostError) -> str:
 
 
 def _about_a_command(error: FencepostError) -> bool:
-    """Whether the reader wonders if something was committed: not after a typing error."""
+    """Whether to report the commit status, which is irrelevant after a usage error."""
     if isinstance(error, (NotFound, ChangeRefused, NotCaughtUp, TransferRefused)):
         return False
     return isinstance(error, (ClientError, TransportError)) or type(error) is FencepostError
@@ -266,8 +269,7 @@ def _text(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, (dict, list)):
         value = dumps(value)
-    # A database's message may have several lines, and a payload anything: a cell stays one line, and never
-    # speaks to the terminal.
+    # Escape newlines and terminal control sequences.
     return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], str(value))
 
 

@@ -1,4 +1,4 @@
-"""Payloads and operation ids, as a submitter makes them."""
+"""Parses the payloads and times of submissions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from ..raft.core.errors import CommandInvalid, OperationIdReused
-from ..raft.outbox.codec import Command
+from ..raft.outbox.codec import TIME_NS_MAX, Command
 from ..raft.ports import Answer, Wait
 from ..raft.values import InvalidValue, NotJson, parse, rounded
 from ..resources.common.settings import parse_duration
@@ -68,4 +68,6 @@ def parse_time(text: str, now_ns: int) -> int:
         raise ValueError(f"{text!r} is not a time; write +10m, or 2027-01-31T08:00Z") from None
     if moment.tzinfo is None:
         raise ValueError(f"{text!r} has no zone; write {text}Z for UTC, or {text}+01:00")
+    if not 0 <= moment.timestamp() * 1e9 < TIME_NS_MAX:
+        raise ValueError(f"{text!r} is before 1970 or too far in the future")
     return int(moment.timestamp()) * 1_000_000_000 + moment.microsecond * 1000

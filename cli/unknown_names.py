@@ -1,4 +1,4 @@
-"""Telling a submitter that the leader does not define a resource or effect.
+"""Warns when the leader does not define a resource or effect.
 
 Such a command is committed and waits, because a deployment may be about to define the name. Usually it is a typo.
 """
@@ -10,14 +10,11 @@ import os
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from ..raft.core.errors import FencepostError
 from ..resources.common.settings import did_you_mean
-from .app import Session, UsageProblem
-
-if TYPE_CHECKING:
-    from ..transport.client.api import Client
+from ..transport.client.api import Client
+from .app import Session, UsageProblem, in_background
 
 _LOOKUP_S = 2.0
 """The longest that the check delays a submission or its exit."""
@@ -46,15 +43,10 @@ async def warning_if_unknown(
             session.render.warning(problem)
             session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
 
-    async with session.client() as client:
-        task = asyncio.create_task(warn())
-        try:
-            yield
-            if linger:
-                await asyncio.wait([task], timeout=_LOOKUP_S)
-        finally:
-            task.cancel()
-            await asyncio.wait([task])
+    async with session.client() as client, in_background(warn()) as task:
+        yield
+        if linger:
+            await asyncio.wait([task], timeout=_LOOKUP_S)
 
 
 async def _problem(client: Client, resource: str, effect: str, timeout_s: float | None) -> str:

@@ -1,1 +1,1 @@
-"""Submitting many commands from JSON lines."""
+"""Submitting many commands from a file."""

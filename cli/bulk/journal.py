@@ -11,6 +11,7 @@ import fcntl
 import json
 import os
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
@@ -21,46 +22,37 @@ _HEAD = {"fencepost": "bulk-journal", "version": 1}
 
 
 class Journal:
-    """A context manager that holds the file's lock while it is open.
+    """Holds the file's lock until ``stack`` closes.
 
-    An entry is found by the operation id and the digest of the command, so that a line which has
-    changed since is submitted again and its conflict is seen.
+    Entries are keyed by operation id and digest, so a changed line is resubmitted and its conflict reported.
     """
 
-    def __init__(self, path: Path, warn: Callable[[str], None]) -> None:
+    def __init__(self, path: Path, warn: Callable[[str], None], stack: ExitStack) -> None:
         self._warn = warn
         self._writable = True
         self._path = path
         self._known: dict[tuple[str, str], str] = {}
-        self._fd = -1
-
-    def __enter__(self) -> Journal:
         try:
             self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
+            stack.callback(os.close, self._fd)
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             data = self._path.read_bytes()
         except OSError as error:
-            self._close()
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 self._stop_writing(error)
-                return self
+                return
             locked = isinstance(error, BlockingIOError)
             reason = "another submission uses it" if locked else error.strerror or str(error)
             raise ConfigurationError(f"--resume-file {self._path}: {reason}; nothing was sent") from error
-        try:
-            self._read(data)
-        except BaseException:
-            self._close()
-            raise
-        return self
+        self._read(data)
+        stack.callback(self._sync)
 
-    def __exit__(self, *_: object) -> None:
+    def _sync(self) -> None:
         try:
             if self._writable:
                 fsync(self._fd)
         except OSError as failure:
             self._stop_writing(failure)
-        self._close()
 
     def fate(self, command: Command) -> str | None:
         """How the command ended in an earlier run, or None."""
@@ -110,8 +102,3 @@ class Journal:
         """Permanently: a line appended after a partial one would corrupt the file."""
         self._writable = False
         self._warn(f"--resume-file {self._path}: {error.strerror}; continuing without it, and a rerun is still safe")
-
-    def _close(self) -> None:
-        if self._fd >= 0:
-            os.close(self._fd)
-            self._fd = -1

@@ -6,10 +6,10 @@ import asyncio
 import os
 import stat
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from typing import IO
 
+from ..app import in_background
 from ..output import Renderer
 from .formats import records
 from .run import Fate, Summary
@@ -18,30 +18,16 @@ _REFRESH_S = 0.1
 LINE_EVERY_S = 2.0
 
 
-@asynccontextmanager
-async def progress_display(
+def progress_display(
     render: Renderer, summary: Summary, stream: IO[bytes], id_field: str = "id", *, line_every_s: float = LINE_EVERY_S
-) -> AsyncIterator[None]:
+) -> AbstractAsyncContextManager[object]:
     """Show ``summary`` as it grows, on stderr, until the block ends. Silent with ``-q``."""
     if render.quiet:
-        yield
-        return
+        return nullcontext()
     total = _count(stream, id_field)
     if sys.stderr.isatty() and not render.machine:
-        task = asyncio.create_task(_on_terminal(render, summary, total))
-    else:
-        task = asyncio.create_task(_as_lines(render, summary, total, line_every_s))
-    try:
-        yield
-    finally:
-        task.cancel()
-        with suppress(asyncio.CancelledError):
-            await task
-
-
-def ended(summary: Summary) -> int:
-    """How many lines have their fate."""
-    return sum(summary.fates.values())
+        return in_background(_on_terminal(render, summary, total))
+    return in_background(_as_lines(render, summary, total, line_every_s))
 
 
 def text(summary: Summary) -> str:
@@ -54,8 +40,8 @@ async def _as_lines(render: Renderer, summary: Summary, total: int | None, every
         await asyncio.sleep(every_s)
         of = f" of {total}" if total is not None else ""
         render.notice(
-            f"{ended(summary)}{of} lines: {text(summary)}", kind="BulkProgress",
-            ended=ended(summary), total=total, **{fate.value: summary.fates[fate] for fate in Fate},
+            f"{summary.fates.total()}{of} lines: {text(summary)}", kind="BulkProgress",
+            ended=summary.fates.total(), total=total, **{fate.value: summary.fates[fate] for fate in Fate},
         )  # fmt: skip
 
 
@@ -69,10 +55,10 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
         bar = progress.add_task("", total=total)
         try:
             while True:
-                progress.update(bar, completed=ended(summary), description=text(summary), refresh=True)
+                progress.update(bar, completed=summary.fates.total(), description=text(summary), refresh=True)
                 await asyncio.sleep(_REFRESH_S)
         finally:
-            progress.update(bar, completed=ended(summary), description=text(summary), refresh=True)
+            progress.update(bar, completed=summary.fates.total(), description=text(summary), refresh=True)
 
 
 def _count(stream: IO[bytes], id_field: str) -> int | None:

@@ -1,4 +1,4 @@
-"""Records as commands: which field is the id, the lane, the payload."""
+"""Converts input records to commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MISSING = object()
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line of the input that is a command."""
+    """A valid line of the input."""
 
     line: int
     command: Command
@@ -37,7 +37,7 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Fields:
-    """Where to look in a line. Paths are dotted; a number is a place in a list."""
+    """Dotted paths into a record. A number indexes a list."""
 
     operation_id: str
     lane: str = ""
@@ -47,7 +47,7 @@ class Fields:
 
 
 def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str, fields: Fields) -> Row | Refusal:
-    """One line as a command of ``resource`` and ``effect``, or why not."""
+    """Parse one record as a command for ``resource`` and ``effect``."""
     if isinstance(text, CommandInvalid):
         return Refusal(line, "", text)
     operation_id = ""
@@ -58,7 +58,8 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
             raise CommandInvalid(f"not UTF-8 at character {error.start + 1}; save the file as UTF-8") from error
         value = parse_json(text)
         operation_id = _name(value, fields.operation_id, "id")
-        lane = _lane(value, fields)
+        has_lane = fields.lane and (fields.lane_required or find(value, fields.lane) not in (_MISSING, None, ""))
+        lane = _name(value, fields.lane, "lane") if has_lane else ""
         payload = value if not fields.payload else find(value, fields.payload)
         if payload is _MISSING:
             raise CommandInvalid(f"the line has no {fields.payload!r}, where --payload-field looks for the payload")
@@ -94,19 +95,10 @@ def _name(value: Any, path: str, what: str) -> str:
     return str(found)
 
 
-def _lane(value: Any, fields: Fields) -> str:
-    if not fields.lane:
-        return ""
-    if not fields.lane_required and find(value, fields.lane) in (_MISSING, None, ""):
-        return ""
-    return _name(value, fields.lane, "lane")
-
-
 async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:
     """Iterate without blocking the loop.
 
-    A daemon thread reads, because a pipe may be silent for ever and must hold up neither the loop
-    nor the end of the program. It reads ahead by a bounded number and size of records.
+    A daemon thread reads a bounded amount ahead, so that an idle pipe blocks neither the loop nor the exit.
     """
     loop = asyncio.get_running_loop()
     queue: asyncio.Queue[Record | Exception | None] = asyncio.Queue()
@@ -115,7 +107,7 @@ async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:
     def hand_over(item: Record | Exception | None) -> bool:
         try:
             loop.call_soon_threadsafe(queue.put_nowait, item)
-        except RuntimeError:  # the loop has ended: nobody listens
+        except RuntimeError:  # The loop is closed.
             return False
         return True
 

@@ -13,47 +13,50 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from ...raft.core.errors import CommandFailed, CommandInvalid, FencepostError, OperationIdReused, Outcome
+from ...raft.core import errors
+from ...raft.core.errors import CommandFailed, FencepostError, Outcome
 from ...raft.outbox.codec import Command
 from ...raft.outbox.operation import TERMINAL
-from ...raft.ports import Answer, Wait
+from ...raft.ports import Wait
 from ..payload import ReplayingRounded
 from .journal import Journal
 from .rows import Refusal, Row
 
 PROBLEMS_MAX = 1000
+_CONFLICTS = (errors.OperationIdReused, errors.OperationIdExpired)
+_REFUSALS = (*_CONFLICTS, errors.CommandInvalid, errors.TooLarge)
+"""Errors about one command. Any other concerns the cluster or the connection, and stops the run."""
 
 
 class Fate(StrEnum):
-    """What became of one line. Each line read has exactly one."""
+    """The result of one line. Every line read gets exactly one."""
 
     DONE = "done"
     REPLAYED = "replayed"
-    """The cluster knew it already: the stored outcome, or joined while it ran."""
+    """The cluster already had this command."""
     FAILED = "failed"
     """Committed, and ended in a definite failure."""
     REFUSED = "refused"
-    """Certainly not executed, and it never will be as it stands."""
+    """Not executed, and resubmitting it unchanged will not help."""
     NOT_SUBMITTED = "not_submitted"
-    """Certainly not executed so far; the same line can be submitted again."""
+    """Not executed; it can be resubmitted."""
     UNKNOWN = "unknown"
     """No definite answer. Submitting the same line again is safe."""
 
 
 @dataclass(slots=True)
 class Summary:
-    lines: int = 0
     submitted: int = 0
     resumed: int = 0
-    """Lines whose outcome an earlier run had noted in the resume file."""
+    """Lines skipped because of the resume file."""
     conflicts: int = 0
-    """Those of the refused whose id stands for another command."""
+    """Refused lines whose id belongs to another command, or has expired."""
     reroutes: int = 0
-    """How often answers came from another node than before."""
+    """How often the answering node changed."""
     longest_reroute_s: float = 0.0
-    """The longest time without an answer that came of it."""
+    """The longest pause that a reroute caused."""
     stopped: str = ""
-    """Why reading ended before the input did; empty when it did not."""
+    """Why the run stopped early, if it did."""
     fates: Counter[Fate] = field(default_factory=Counter)
     problems: list[dict[str, Any]] = field(default_factory=list)
     first_error: FencepostError | None = None
@@ -61,7 +64,7 @@ class Summary:
 
     def as_dict(self) -> dict[str, Any]:
         return {
-            "lines": self.lines,
+            "lines": self.fates.total(),
             "submitted": self.submitted,
             **{fate.value: self.fates[fate] for fate in Fate},
             "conflicts": self.conflicts,
@@ -74,7 +77,7 @@ class Summary:
 
     @property
     def exit_code(self) -> int:
-        """The first that applies: 5 unknown; 3 or 4 cluster away; 6 conflict; 8 failed; 2 refused; 0."""
+        """The first that applies: 5 unknown; 3 or 4 cluster unavailable; 6 conflict; 8 failed; 2 refused; 0."""
         if self.fates[Fate.UNKNOWN]:
             return 5
         if self.first_error is not None:
@@ -89,7 +92,7 @@ class Summary:
 
 
 class BulkRun:
-    """One bulk submission. ``window`` bounds the lines under way at once."""
+    """One bulk submission. ``window`` bounds the lines in flight."""
 
     def __init__(
         self,
@@ -101,6 +104,7 @@ class BulkRun:
         on_problem: Callable[[int, str, FencepostError, Fate], None],
     ) -> None:
         self.summary = Summary()
+        self.used_lanes = False
         self._client = client
         self._wait = wait
         self._window = window
@@ -108,48 +112,36 @@ class BulkRun:
         self._journal = journal
         self._on_problem = on_problem
         self._stop_line = 0
-        # The last line of each lane under way: its future tells whether the next may be sent.
+        # Per lane, the future of its last row: whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
 
-    async def run(self, rows: AsyncIterator[Row | Refusal]) -> Summary:
-        """Submit every row. Returns when all have a fate; cancelled, those under way get one too."""
+    async def run(self, rows: AsyncIterator[Row | Refusal]) -> None:
+        """Submit every row. If cancelled, rows in flight are counted as unknown."""
         room = asyncio.Semaphore(self._window)
         async with asyncio.TaskGroup() as group:
             async for row in rows:
                 if self.summary.stopped:
                     break
-                self.summary.lines += 1
                 if isinstance(row, Refusal):
                     self._end(row.line, row.operation_id, Fate.REFUSED, row.error)
-                    continue
-                if self._resumed(row):
-                    continue
-                await room.acquire()
-                before, settled = self._enter_lane(row.command.lane)
-                group.create_task(self._one(row, before, settled)).add_done_callback(lambda _: room.release())
-        return self.summary
+                elif self._journal is not None and (fate := self._journal.fate(row.command)):
+                    self.summary.resumed += 1
+                    self.summary.fates[Fate(fate)] += 1
+                else:
+                    await room.acquire()
+                    group.create_task(self._one(row)).add_done_callback(lambda _: room.release())
 
     def _stopped_before(self, line: int) -> bool:
-        """A bad line stops what stands after it; a cluster that is away stops everything."""
+        """A bad line stops later lines; an unavailable cluster stops all."""
         return bool(self.summary.stopped) and line > self._stop_line
 
-    def _resumed(self, row: Row) -> bool:
-        fate = self._journal.fate(row.command) if self._journal is not None else None
-        if fate is None:
-            return False
-        self.summary.resumed += 1
-        self.summary.fates[Fate(fate)] += 1
-        return True
-
-    def _enter_lane(self, lane: str) -> tuple[asyncio.Future[bool] | None, asyncio.Future[bool]]:
+    async def _one(self, row: Row) -> None:
+        # Tasks start in creation order, so rows join their lane in file order.
+        before = self._lane_tail.get(row.command.lane)
         settled: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        if not lane:
-            return None, settled
-        before = self._lane_tail.get(lane)
-        self._lane_tail[lane] = settled
-        return before, settled
-
-    async def _one(self, row: Row, before: asyncio.Future[bool] | None, settled: asyncio.Future[bool]) -> None:
+        if row.command.lane:
+            self._lane_tail[row.command.lane] = settled
+            self.used_lanes = True
         sent = False
         try:
             if (before is not None and not await before) or self._stopped_before(row.line):
@@ -169,22 +161,22 @@ class BulkRun:
 
     async def _submit(self, row: Row, settled: asyncio.Future[bool]) -> None:
         command = row.command
-        # Without a lane there is nobody to let pass, so one question is enough.
+        # Without a lane nothing waits for the commit, so one request is enough.
         first_wait = Wait.COMMITTED if command.lane else self._wait
         try:
             answer = await self._client.submit(command, wait=first_wait)
         except FencepostError as error:
-            if isinstance(error, (OperationIdReused, CommandInvalid)):
-                settled.set_result(True)  # definite: the lane's order does not suffer from going on
+            if isinstance(error, _REFUSALS):
+                settled.set_result(True)  # A definite refusal cannot reorder the lane.
             self._end(row.line, command.operation_id, _fate(error), error)
             return
         settled.set_result(True)
         replayed = answer.replayed
-        if self._wait is Wait.DONE and not _ended(answer):
+        if self._wait is Wait.DONE and not answer.code and answer.state not in TERMINAL:
             try:
                 answer = await self._client.submit(command, wait=Wait.DONE)
             except FencepostError as error:
-                # It is committed: whatever kept the answer away, only the outcome is open.
+                # It is committed; only its outcome is unknown.
                 self._end(row.line, command.operation_id, Fate.UNKNOWN, error)
                 return
         if answer.code:
@@ -198,13 +190,13 @@ class BulkRun:
     ) -> None:
         summary = self.summary
         summary.fates[fate] += 1
-        if isinstance(error, OperationIdReused):
+        if isinstance(error, _CONFLICTS):
             summary.conflicts += 1
         if self._journal is not None and command is not None and self._wait is Wait.DONE:
             self._journal.record(line, command, fate.value)
         if error is None:
             return
-        definite = isinstance(error, (OperationIdReused, CommandInvalid, CommandFailed))
+        definite = isinstance(error, (*_REFUSALS, CommandFailed))
         if not summary.stopped and (self._stop_on_error or not definite):
             summary.stopped = f"at line {line}: {error.code}"
             self._stop_line = line if definite else 0
@@ -219,9 +211,4 @@ class BulkRun:
 def _fate(error: FencepostError) -> Fate:
     if error.outcome is Outcome.UNKNOWN:
         return Fate.UNKNOWN
-    # A node that refuses this client, or a whole cluster that is away, says nothing about the command.
-    return Fate.REFUSED if isinstance(error, (OperationIdReused, CommandInvalid)) else Fate.NOT_SUBMITTED
-
-
-def _ended(answer: Answer) -> bool:
-    return bool(answer.code) or answer.state in TERMINAL
+    return Fate.REFUSED if isinstance(error, _REFUSALS) else Fate.NOT_SUBMITTED

@@ -8,10 +8,10 @@ from typing import Any
 import click
 
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
-from ..app import FencepostCommand, Session, current_session
+from ..app import Session, subcommand
 from ..output import token_text
 from .member import SILENT_S, is_responsive, members_of
-from .status import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
+from .status import STATUS_TIMEOUT_S, is_ready, leader_resources, leader_text, require_answer, require_leader, statuses
 
 LAG_ENTRIES_MAX = 10_000
 """The lag at which a follower still counts as ready, as in ``/readyz``."""
@@ -36,15 +36,13 @@ def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_s
 # -- live and ready ---------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost check live", "fencepost check live -o json"),
     short_help="Whether every endpoint answers.",
     help="Check that every endpoint answers. A node without a quorum still passes, because restarting it would not "
     "help. Exit code 8 if one does not answer, 3 if none does.",
 )
-def live() -> None:
-    session = current_session()
+def live(session: Session) -> None:
     answers = session.run(lambda client: client.call_all("status", {}), timeout_s=STATUS_TIMEOUT_S)
     require_answer(answers)
     rows = []
@@ -56,33 +54,26 @@ def live() -> None:
     _show(session, "live", rows, "no answer from", "fencepost status")
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost check ready", "fencepost check ready --timeout 1s -o json"),
     short_help="Whether commands are being executed.",
     help="Check that the leader is confirmed and every required resource is active. Optional resources are shown but "
     "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
 )
-def ready() -> None:
-    session = current_session()
+def ready(session: Session) -> None:
     body = require_leader(session.run(statuses, timeout_s=STATUS_TIMEOUT_S))
-    leader = body["leader"]
-    word = "confirmed" if leader["confirmed"] else "unconfirmed"
-    rows = [_row("leader", leader["confirmed"], f"{leader['node']} in term {leader['term']}, {word}")]
-    answer = next((row for row in body["nodes"] if row["node"] == leader["node"]), None)
-    for name, resource in sorted((answer["resources"] if answer else {}).items()):
+    rows = [_row("leader", body["leader"]["confirmed"], leader_text(body["leader"]))]
+    for name, resource in sorted(leader_resources(body).items()):
         required = resource.get("required", True)
-        said = f"{resource['activation']}: {resource['last_error']}".removesuffix(": ")
-        active = str(resource["activation"]).upper() == "ACTIVE"
-        rows.append(_row(f"resource {name}", active or not required, said if required else f"{said} (not required)"))
+        state = f"{resource['activation']}: {resource['last_error']}".removesuffix(": ")
+        rows.append(_row(f"resource {name}", is_ready(resource), state if required else f"{state} (not required)"))
     _show(session, "ready", rows, "not ready", "fencepost wait --for ready")
 
 
-# -- how far, and how many --------------------------------------------------------------------------
+# -- lag and quorum ----------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost check lag", "fencepost check lag --entries 100 -o json"),
     short_help="Whether every member keeps up.",
     help="Check replication lag as the leader sees it. Exit code 8 if a member is more than --entries behind, or has "
@@ -95,8 +86,7 @@ def ready() -> None:
     show_default=True,
     help="The maximum lag in entries.",
 )
-def lag(entries: int) -> None:
-    session = current_session()
+def lag(session: Session, entries: int) -> None:
     members = session.run(members_of)["members"]
     rows = []
     for member in members:
@@ -113,17 +103,14 @@ def _last_contact(member: Mapping[str, Any]) -> str:
     return "never heard from" if member["last_contact_s"] is None else f"heard {member['last_contact_s']:.1f} s ago"
 
 
-@click.command(
-    "quorum-critical",
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost check quorum-critical n3", "fencepost check quorum-critical n3 -o json"),
     short_help="Whether the cluster can spare a node.",
     help="Check that NODE can be stopped without losing the majority. A voter that has not answered the leader for "
     f"{SILENT_S:g} s does not count. Exit code 8 if NODE is needed.",
 )
 @click.argument("node")
-def quorum_critical(node: str) -> None:
-    session = current_session()
+def quorum_critical(session: Session, node: str) -> None:
     body = session.run(members_of)
     members = {member["node"]: member for member in body["members"]}
     if node not in members:
@@ -150,15 +137,13 @@ def quorum_critical(node: str) -> None:
 # -- the fences -------------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost check fences", "fencepost check fences -o json"),
     short_help="Whether every fence has the leader's token.",
     help="Check that the token stored in each resource equals the leader's. A lower one admits a deposed leader; a "
     "higher one refuses this leader. Exit code 8 if one differs or cannot be read.",
 )
-def fences() -> None:
-    session = current_session()
+def fences(session: Session) -> None:
     answer = session.ask_leader("resource.fences")
     rows = []
     for name, fence in answer["resources"].items():

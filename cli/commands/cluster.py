@@ -13,7 +13,7 @@ import click
 from ...resources.common.settings import parse_address, parse_name, read_file_text
 from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, write_cluster
 from ...transport.address import is_wildcard
-from ..app import FencepostCommand, UsageProblem, current_session
+from ..app import PATH, Session, UsageProblem, subcommand
 
 _RESOURCE_EXAMPLE = """
 # A resource is what commands act on. Every node needs the same definitions.
@@ -27,8 +27,7 @@ _RESOURCE_EXAMPLE = """
 """
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out cluster",
         "fencepost cluster init --nodes n1=127.0.0.1:7001 --out single --resources resources.toml",
@@ -38,16 +37,15 @@ _RESOURCE_EXAMPLE = """
     f"one its peers use; clients use the port {CLIENT_PORT_OFFSET} above it. Nothing is overwritten.",
 )
 @click.option("--nodes", required=True, metavar="ID=HOST:PORT,…", help="The nodes and their peer addresses.")
-@click.option("--out", required=True, metavar="DIR", type=click.Path(path_type=Path), help="Folder to write to.")
+@click.option("--out", required=True, metavar="DIR", type=PATH, help="Folder to write to.")
 @click.option("--cluster-id", metavar="ID", help="Default: a random one.")
 @click.option(
     "--resources",
     metavar="FILE",
-    type=click.Path(path_type=Path),
+    type=PATH,
     help="TOML with [resources.…] tables to put into every node's file. Relative paths in it start at DIR.",
 )
-def init(nodes: str, out: Path, cluster_id: str | None, resources: Path | None) -> None:
-    render = current_session().render
+def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None) -> None:
     addresses = parse_nodes(nodes)
     try:
         cluster = parse_name(cluster_id) if cluster_id is not None else f"c-{uuid.uuid4().hex[:12]}"
@@ -61,15 +59,14 @@ def init(nodes: str, out: Path, cluster_id: str | None, resources: Path | None) 
         "files": [str(path) for path in files],
         "next": starts,
     }
-    if render.format != "table":
-        render.show("ClusterInit", body, list(body))
-        return
-    render.line(f"cluster {cluster}: wrote {', '.join(str(path) for path in files)}")
-    render.line("Start each node in a separate shell:")
-    for line in starts:
-        render.line(f"  {line}")
-    render.line("Then:" if out == Path() else f"Then, in {out}:")
-    render.line("  fencepost status")
+    lines = [
+        f"cluster {cluster}: wrote {', '.join(body['files'])}",
+        "Start each node in a separate shell:",
+        *(f"  {line}" for line in starts),
+        "Then:" if out == Path() else f"Then, in {out}:",
+        "  fencepost status",
+    ]
+    session.render.show_text("ClusterInit", body, lines)
 
 
 def parse_nodes(text: str) -> dict[str, str]:

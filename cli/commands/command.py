@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection
+from typing import Any
 
 import click
 
 from ...raft.core.errors import CheckFailed, CommandFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.values import suggested
-from ..app import FencepostCommand, Session, current_session, run_async
+from ...transport.client.api import Client
+from ..app import Session, subcommand
 from ..output import Column
-
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
 
 PAGE = 500
 POLL_S = 0.1
@@ -82,15 +80,13 @@ async def find_commands(
     return found, following
 
 
-@click.command(
+@subcommand(
     "list",
-    cls=FencepostCommand,
     examples=("fencepost command list", "fencepost command list --state failed --resource ledger --limit 20"),
     help="List commands in log order.",
 )
 @filter_options(list(OperationState), limit=100)
-def list_commands(state: str | None, **filters: Any) -> None:
-    session = current_session()
+def list_commands(session: Session, state: str | None, **filters: Any) -> None:
     found, following = session.run(lambda client: find_commands(client, [state] if state else [], **filters))
     render = session.render
     more = following is not None
@@ -102,17 +98,15 @@ def list_commands(state: str | None, **filters: Any) -> None:
         render.notice(footer[0])
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost command show order-1001", "fencepost command show order-1001 --history"),
     short_help="Show one command.",
     help="Show the state and result of one command. --history adds each step, with its attempt and token.",
 )
 @click.argument("operation_id", metavar="ID")
 @click.option("--history", is_flag=True, help="Show each state change.")
-def show(operation_id: str, history: bool) -> None:
-    session = current_session()
-    found = dict(session.run(lambda client: get_command(client, operation_id)))
+def show(session: Session, operation_id: str, history: bool) -> None:
+    found = session.ask_leader("command.get", id=operation_id)
     rows = found.get("history") or []
     if not history:
         found.pop("history", None)
@@ -126,35 +120,26 @@ def show(operation_id: str, history: bool) -> None:
         render.show("CommandHistory", {"items": rows}, _HISTORY_COLUMNS, rows="items")
 
 
-async def get_command(client: Client, operation_id: str) -> Mapping[str, Any]:
-    """The body of ``command.get``. Raises NotFound."""
-    return dict(await client.call("command.get", {"id": operation_id}, leader=True))
-
-
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost command watch order-1001", "fencepost command watch order-1001 --timeout 10s -o jsonl"),
     short_help="Follow one command to its end.",
     help="Print every step of one command until it has ended. Exit code 0 when it succeeded, 8 when it failed or "
     "did not end within --timeout (default: no limit).",
 )
 @click.argument("operation_id", metavar="ID")
-def watch(operation_id: str) -> None:
-    run_async(lambda: _watch(current_session(), operation_id))
-
-
-async def _watch(session: Session, operation_id: str) -> None:
+async def watch(session: Session, operation_id: str) -> None:
     render = session.render
-    seen = 0
+    seen: list[Any] = []
     last = "unknown"
     limit_ns = session.settings.timeout_ns
     try:
         async with asyncio.timeout(None if limit_ns is None else limit_ns / 1e9), session.client() as client:
             while not render.closed:
-                found = await get_command(client, operation_id)
+                found = await client.call("command.get", {"id": operation_id}, leader=True)
                 rows = found.get("history") or []
-                render.follow("CommandStep", rows[seen:], _HISTORY_COLUMNS)
-                seen = max(seen, len(rows))
+                # A long history is trimmed, so positions do not identify rows.
+                render.follow("CommandStep", [row for row in rows if row not in seen], _HISTORY_COLUMNS)
+                seen = rows
                 last = str(found["state"])
                 if last in TERMINAL:
                     break

@@ -7,11 +7,10 @@ from pathlib import Path
 
 import click
 
-from ..app import FencepostCommand, current_session, run_async
+from ..app import PATH, Session, subcommand
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost demo", "fencepost demo --scenario crash-loop --keep demo --seed 7"),
     short_help="See the fence refuse a deposed leader.",
     help="Start real nodes and a SQLite ledger on this machine, submit payments, inject a fault, and verify from the "
@@ -26,15 +25,14 @@ from ..app import FencepostCommand, current_session, run_async
     help="stale-leader: it freezes and wakes; crash-loop: kill -9; rolling: SIGTERM, one after the other; "
     "partition: the leader is cut off from its peers.",
 )
-@click.option("--keep", type=click.Path(path_type=Path), metavar="DIR", help="Leave ledger, logs and settings in DIR.")
+@click.option("--keep", type=PATH, metavar="DIR", help="Leave ledger, logs and settings in DIR.")
 @click.option("--seed", type=click.IntRange(min=0), metavar="N", help="Repeat the payments of an earlier run.")
 @click.option("--plain", is_flag=True, help="Disable the live display.")
-@click.pass_context
-def demo(ctx: click.Context, nodes: str, scenario: str, keep: Path | None, seed: int | None, plain: bool) -> None:
+async def demo(session: Session, nodes: str, scenario: str, keep: Path | None, seed: int | None, plain: bool) -> int:
     # Imported here so that --help does not load the test harness.
     from ..demo.narrator import narrator_for
     from ..demo.run import run
 
-    render = current_session().render
+    render = session.render
     chosen = seed if seed is not None else secrets.randbelow(10_000)
-    ctx.exit(run_async(lambda: run(render, narrator_for(render, plain), scenario, int(nodes), chosen, keep)))
+    return await run(render, narrator_for(render, plain), scenario, int(nodes), chosen, keep)

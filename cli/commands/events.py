@@ -9,16 +9,16 @@ from typing import Any
 import click
 
 from ...raft.core.errors import FencepostError
-from ..app import FencepostCommand, Session, current_session, run_async
+from ..app import Session, subcommand
 from ..output import token_text
-from .status import STATUS_TIMEOUT_S, interval_option, require_answer, stages_text
+from .parameters import interval_option
+from .status import STATUS_TIMEOUT_S, require_answer, stages_text
 
 Row = dict[str, Any]
 _COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detail")
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost cluster events", "fencepost cluster events --last 20 -o json"),
     short_help="Show elections, activations and refusals.",
     help="Show events, oldest first. Elections (with the duration of each stage) and activations come from the log "
@@ -28,11 +28,7 @@ _COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detai
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new events.")
 @click.option("--last", type=click.IntRange(0), default=100, show_default=True, help="How many events to show.")
 @interval_option("500ms")
-def events(follow: bool, last: int, interval: int) -> None:
-    run_async(lambda: _events(current_session(), follow, last, interval / 1e9))
-
-
-async def _events(session: Session, follow: bool, last: int, interval_s: float) -> None:
+async def events(session: Session, follow: bool, last: int, interval: int) -> None:
     render = session.render
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
         answers = await client.call_all("events", {}, discover=True)
@@ -48,7 +44,7 @@ async def _events(session: Session, follow: bool, last: int, interval_s: float) 
         seen = set(found)
         render.follow("ClusterEvent", rows, _COLUMNS)
         while not render.closed:
-            await asyncio.sleep(interval_s)
+            await asyncio.sleep(interval / 1e9)
             found = merged(await client.call_all("events", {}, discover=True))
             render.follow("ClusterEvent", [row for key, row in found.items() if key not in seen], _COLUMNS)
             seen |= set(found)
@@ -66,7 +62,8 @@ def merged(answers: Mapping[str, Any]) -> dict[tuple[Any, ...], Row]:
         if token not in elections or elections[token]["index"] < election["index"]:
             elections[token] = election
     rows: dict[tuple[Any, ...], Row] = {
-        ("elected", *token, len(election["stages"])): _elected(election) for token, election in elections.items()
+        ("elected", *token, len(each["stages"])): _from_log("elected", stages_text(each), each, "node", "stages")
+        for token, each in elections.items()
     }
     rows |= {("activated", each["index"]): _activated(each) for each in _each(bodies, "activations")}
     # Event numbers restart with the node, so the time is part of the key.
@@ -80,9 +77,9 @@ def _each(bodies: Iterable[Mapping[str, Any]], name: str) -> Iterable[Mapping[st
     return (each for body in bodies for each in body.get(name) or ())
 
 
-def _row(event: str, said: str, **more: Any) -> Row:
+def _row(event: str, detail: str, **more: Any) -> Row:
     empty = {"time_ns": 0, "event": event, "node": None, "term": None, "index": None, "resource": None}
-    return {**empty, "detail": said, **more}
+    return {**empty, "detail": detail, **more}
 
 
 def _from_log(event: str, detail: str, record: Mapping[str, Any], *fields: str) -> Row:
@@ -90,14 +87,10 @@ def _from_log(event: str, detail: str, record: Mapping[str, Any], *fields: str) 
     return _row(event, detail, term=int(record["token"]["term"]), **copied)
 
 
-def _elected(election: Mapping[str, Any]) -> Row:
-    return _from_log("elected", stages_text(election), election, "node", "stages")
-
-
 def _activated(activation: Mapping[str, Any]) -> Row:
     taken = [(activation["returned"], "taken over"), (activation["in_doubt"], "in doubt")]
-    said = [f"token {token_text(activation['token'])}", *(f"{count} {what}" for count, what in taken if count)]
-    row = _from_log("activated", ", ".join(said), activation, "resource", "returned", "in_doubt")
+    detail = [f"token {token_text(activation['token'])}", *(f"{count} {what}" for count, what in taken if count)]
+    row = _from_log("activated", ", ".join(detail), activation, "resource", "returned", "in_doubt")
     return {**row, "node": activation["holder"].partition("/")[0]}
 
 
@@ -107,10 +100,12 @@ def _local_event(happened: Row) -> Row:
     event = happened["event"]
     if event == "members":
         named = ((happened[name], name) for name in ("voters", "outgoing", "learners"))
-        said = "; ".join(f"{what} {' '.join(nodes)}" for nodes, what in named if nodes)
+        detail = "; ".join(f"{what} {' '.join(nodes)}" for nodes, what in named if nodes)
     elif event == "stale-refused":
-        said = f"its token was refused {happened['times']} times" if happened["times"] > 1 else "its token was refused"
+        detail = (
+            f"its token was refused {happened['times']} times" if happened["times"] > 1 else "its token was refused"
+        )
     else:
         parts = (happened.get(name) for name in ("leader", "target", "reason"))
-        said = ": ".join(part for part in parts if part)
-    return {**_row(event, said), **happened}
+        detail = ": ".join(part for part in parts if part)
+    return {**_row(event, detail), **happened}

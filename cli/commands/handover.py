@@ -6,7 +6,7 @@ import time
 
 import click
 
-from ..app import FencepostCommand, current_session
+from ..app import Session, subcommand
 from ..output import Column
 from .member import change
 
@@ -21,33 +21,28 @@ _COLUMNS = (
 )
 
 
-@click.command(
-    "transfer-leader",
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost cluster transfer-leader", "fencepost cluster transfer-leader n2"),
     short_help="Transfer leadership.",
     help="Transfer leadership to NODE, or to the most up-to-date voter. Running effects get up to 3 s to finish; "
     "then the target catches up and takes over. If it does not, the current leader continues.",
 )
 @click.argument("node", required=False, default="")
-def transfer_leader(node: str) -> None:
-    _hand_over("cluster.transfer_leader", target=node)
+def transfer_leader(session: Session, node: str) -> None:
+    _hand_over(session, "cluster.transfer_leader", target=node)
 
 
-@click.command(
-    "step-down",
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost cluster step-down", "fencepost cluster step-down --timeout 10s -o json"),
     short_help="Make the leader step down.",
     help="Make the leader step down immediately, without a successor. A new one is elected after an election "
     "timeout. Prefer `transfer-leader`.",
 )
-def step_down() -> None:
-    _hand_over("cluster.step_down")
+def step_down(session: Session) -> None:
+    _hand_over(session, "cluster.step_down")
 
 
-def _hand_over(method: str, **parameters: str) -> None:
-    session = current_session()
+def _hand_over(session: Session, method: str, **parameters: str) -> None:
     deadline = session.deadline(HANDOVER_TIMEOUT_S)
     before = session.ask_leader("status", timeout_s=HANDOVER_TIMEOUT_S)
     previous, started = before["node_id"], time.monotonic()

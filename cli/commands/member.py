@@ -4,26 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ...resources.common.settings import parse_address, parse_name
 from ...transport.address import is_wildcard
-from ..app import (
-    FencepostCommand,
-    Session,
-    UsageProblem,
-    confirm,
-    current_session,
-    dry_run_option,
-    yes_option,
-)
-from ..output import Column, Columns, HalfDone
-
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
+from ...transport.client.api import Client
+from ..app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option
+from ..output import Column, Columns, NotPromoted
 
 CHANGE_TIMEOUT_S = 60.0
 """The default --timeout of a change, long enough for a new node to catch up."""
@@ -45,17 +35,15 @@ _CHANGE_COLUMNS = (
 # -- list -------------------------------------------------------------------------------------------
 
 
-@click.command(
+@subcommand(
     "list",
-    cls=FencepostCommand,
     examples=("fencepost member list", "fencepost member list --stale -o json"),
     short_help="List the members and their progress.",
     help="List the members and their progress, as the leader sees it. BEHIND is the lag in entries, and LAST HEARD "
     "the age of the member's last answer.",
 )
 @click.option("--stale", is_flag=True, help="Accept any node's view, however old. Works without a leader.")
-def list_members(stale: bool) -> None:
-    session = current_session()
+def list_members(session: Session, stale: bool) -> None:
     body = session.run(
         lambda client: client.call("member.list", {"consistency": "stale"}) if stale else members_of(client)
     )
@@ -94,7 +82,7 @@ def _last_heard(row: Mapping[str, Any]) -> str | None:
 
 def _state_of(body: Mapping[str, Any]) -> list[str]:
     configuration = body["configuration"]
-    lines = [_strength(configuration)]
+    lines = [_quorum_text(configuration)]
     if configuration["joint"]:
         lines.append(
             f"a change is in progress: from {' '.join(configuration['outgoing'])} "
@@ -107,7 +95,7 @@ def _state_of(body: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def _strength(configuration: Mapping[str, Any]) -> str:
+def _quorum_text(configuration: Mapping[str, Any]) -> str:
     voters, quorum = len(configuration["voters"]), configuration["quorum"]
     if voters == 1:
         return "1 voter: the cluster stops if it fails"
@@ -117,8 +105,7 @@ def _strength(configuration: Mapping[str, Any]) -> str:
 # -- add and promote --------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost member add n4 127.0.0.1:7004", "fencepost member add n5 127.0.0.1:7005 --learner"),
     short_help="Add a node to the cluster.",
     help="Add a node as a learner, which receives the log but does not vote, and promote it once it has caught up. "
@@ -129,16 +116,22 @@ def _strength(configuration: Mapping[str, Any]) -> str:
 @click.argument("address", metavar="HOST:PORT")
 @click.option("--learner", is_flag=True, help="Do not promote it.")
 @dry_run_option
-def add(node: str, address: str, learner: bool, dry_run: bool) -> None:
+def add(session: Session, node: str, address: str, learner: bool, dry_run: bool) -> None:
     check_new_node(node, address)
-    session = current_session()
     deadline = session.deadline(CHANGE_TIMEOUT_S)
     done = change(
         session, "member.add", deadline, node=node, address=address, learner=learner or not dry_run, dry_run=dry_run
     )
     if not learner and not dry_run:
         session.render.notice(f"{node} is a learner, at index {done['index']}; a voter once it has caught up")
-        done = _promote_added(session, node, deadline)
+        try:
+            done = change(session, "member.promote", deadline, node=node)
+        except NotCaughtUp as error:
+            raise NotPromoted(
+                f"{node} is a learner and not yet a voter: {error.message}",
+                tried=error.tried,
+                next_step=f"is it started? Then:  fencepost member promote {node}",
+            ) from error
     show_change("add", node, "learner" if learner else "voter", done)
 
 
@@ -156,27 +149,14 @@ def check_new_node(node: str, address: str) -> None:
         )
 
 
-def _promote_added(session: Session, node: str, deadline: float) -> dict[str, Any]:
-    try:
-        return change(session, "member.promote", deadline, node=node)
-    except NotCaughtUp as error:
-        raise HalfDone(
-            f"{node} is a learner and not yet a voter: {error.message}",
-            tried=error.tried,
-            next_step=f"is it started? Then:  fencepost member promote {node}",
-        ) from error
-
-
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost member promote n4", "fencepost member promote n4 --timeout 5m"),
     short_help="Make a learner a voter.",
     help="Make a learner a voter. Waits up to --timeout (default 60s) for it to catch up.",
 )
 @click.argument("node")
 @dry_run_option
-def promote(node: str, dry_run: bool) -> None:
-    session = current_session()
+def promote(session: Session, node: str, dry_run: bool) -> None:
     done = change(session, "member.promote", session.deadline(CHANGE_TIMEOUT_S), node=node, dry_run=dry_run)
     show_change("promote", node, "voter", done)
 
@@ -184,8 +164,7 @@ def promote(node: str, dry_run: bool) -> None:
 # -- remove -----------------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost member remove n2 --dry-run", "fencepost member remove n2 --yes"),
     short_help="Remove a node permanently.",
     help="Remove a node permanently: its id cannot be reused. Shows the consequences and asks first. A leader "
@@ -194,8 +173,7 @@ def promote(node: str, dry_run: bool) -> None:
 @click.argument("node")
 @dry_run_option
 @yes_option
-def remove(node: str, dry_run: bool, yes: bool) -> None:
-    session = current_session()
+def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     deadline = session.deadline(CHANGE_TIMEOUT_S)
     members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S)["members"]
     plan = change(session, "member.remove", deadline, node=node, dry_run=True)
@@ -241,7 +219,7 @@ def is_responsive(row: Mapping[str, Any], within_s: float = SILENT_S) -> bool:
     return bool(row["leader"]) or (bool(row["connected"]) and heard is not None and heard <= within_s)
 
 
-# -- what they share --------------------------------------------------------------------------------
+# -- shared -----------------------------------------------------------------------------------------
 
 
 def change(session: Session, method: str, deadline: float, **parameters: Any) -> dict[str, Any]:
@@ -271,7 +249,7 @@ def show_change(action: str, node: str, part: str, done: Mapping[str, Any], warn
         "configuration": configuration,
         "warnings": list(warnings),
     }
-    footer = [_strength(configuration), *warnings]
+    footer = [_quorum_text(configuration), *warnings]
     if action == "remove" and not body["dry_run"]:
         footer.append(f"stop the process of {node}: it is no longer a member")
     current_session().render.show("MemberChange", body, _CHANGE_COLUMNS, footer=footer)

@@ -6,9 +6,8 @@ import os
 import re
 import shlex
 import tomllib
-from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -18,7 +17,7 @@ from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_ta
 from ...runtime.config import NodeConfiguration
 from ...runtime.config_file import load
 from ...transport.address import dialable
-from ..app import FencepostCommand, UsageProblem, current_session
+from ..app import PATH, Session, UsageProblem, subcommand
 from .member import check_new_node, members_of
 
 OWN_TABLES = frozenset({"cluster", "node", "peers"})
@@ -27,8 +26,7 @@ OWN_TABLES = frozenset({"cluster", "node", "peers"})
 _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost member config n4 127.0.0.1:7004 --like n1.toml --out n4.toml",
         "fencepost member config n5 127.0.0.1:7005 --like n1.toml --client 127.0.0.1:8105 --out n5.toml",
@@ -40,19 +38,18 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 )
 @click.argument("node")
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--like", required=True, metavar="FILE", type=click.Path(path_type=Path), help="An existing node's file.")
-@click.option("--out", required=True, metavar="FILE", type=click.Path(path_type=Path), help="The file to write.")
+@click.option("--like", required=True, metavar="FILE", type=PATH, help="An existing node's file.")
+@click.option("--out", required=True, metavar="FILE", type=PATH, help="The file to write.")
 @click.option(
     "--client", metavar="HOST:PORT", help=f"Where clients reach it. Default: the port {CLIENT_PORT_OFFSET} above."
 )
-def config(node: str, address: str, like: Path, out: Path, client: str | None) -> None:
+def config(session: Session, node: str, address: str, like: Path, out: Path, client: str | None) -> None:
     check_new_node(node, address)
     try:
         clients = client_address(address) if client is None else parse_address(client)
     except ValueError as error:
         raise UsageProblem(f"--client: {error}; nothing was written") from error
     example = load(like, environment={})
-    session = current_session()
     listed = session.run(members_of)
     members, incarnation = listed["members"], int(listed.get("incarnation") or 1)
     known = {example.node.id: example.node.peer, **example.peers}
@@ -75,12 +72,8 @@ def config(node: str, address: str, like: Path, out: Path, client: str | None) -
         session.render.warning(warning)
     start = f"fencepost node start --config {shlex.quote(str(out))}"
     body = {"node": node, "file": str(out), "next": [start, f"fencepost member add {node} {address}"]}
-    if session.render.format != "table":
-        session.render.show("MemberConfig", body, list(body))
-        return
-    session.render.line(f"wrote {out}. Start the node, then add it:")
-    for line in body["next"]:
-        session.render.line(f"  {line}")
+    lines = [f"wrote {out}. Start the node, then add it:", *(f"  {line}" for line in body["next"])]
+    session.render.show_text("MemberConfig", body, lines)
 
 
 def shared_tables(path: Path) -> str:
@@ -102,19 +95,13 @@ def shared_tables(path: Path) -> str:
         waiting = []
     rest = "".join([*kept, *waiting])
     wanted = {key: value for key, value in tomllib.loads(text).items() if key not in OWN_TABLES}
-    if not _reads_as(rest, wanted):
-        raise ConfigurationError(
-            f"{path}: cannot tell the tables of this node from the others; nothing was written",
-            next_step="give [cluster], [node] and [peers] each a table header on a separate line",
-        )
-    return "\n" + rest.lstrip("\n") if rest.strip() else ""
-
-
-def _reads_as(text: str, wanted: Mapping[str, Any]) -> bool:
-    try:
-        return tomllib.loads(text) == wanted
-    except tomllib.TOMLDecodeError:
-        return False
+    with suppress(tomllib.TOMLDecodeError):
+        if tomllib.loads(rest) == wanted:
+            return "\n" + rest.lstrip("\n") if rest.strip() else ""
+    raise ConfigurationError(
+        f"{path}: cannot tell the tables of this node from the others; nothing was written",
+        next_step="give [cluster], [node] and [peers] each a table header on a separate line",
+    )
 
 
 def _moved(example: NodeConfiguration, out: Path) -> list[str]:

@@ -8,22 +8,12 @@ from typing import Any
 import click
 
 from ...resources.common.settings import PAUSE, format_duration
-from ..app import FencepostCommand, current_session
+from ..app import Session, subcommand
 from ..output import Column
 from .parameters import SettingType
 
-_COLUMNS = (
-    Column.of("resource"),
-    Column.of("mode"),
-    Column("unfenced", lambda row: row["unfenced"]),
-    Column("would reject", lambda row: row["would_reject"]),
-    Column("guarded", lambda row: " ".join(row["guarded"])),
-    Column("said", lambda row: said(row)),
-)
 
-
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost resource mode ledger", "fencepost resource mode ledger observe"),
     short_help="How a resource treats writes without a token.",
     help="Show how a resource treats writes without a token, or advance its mode: from off to observe, which counts "
@@ -39,16 +29,17 @@ _COLUMNS = (
     metavar="DURATION",
     help="For enforce: how long there must have been no write without a token.",
 )
-def mode(name: str, wanted: str | None, after: int) -> None:
-    session = current_session()
+def mode(session: Session, name: str, wanted: str | None, after: int) -> None:
     answer = session.ask_leader("resource.mode", resource=name, mode=wanted or "", quiet_ns=after)
     body = {key: value for key, value in answer.items() if key != "read"}
-    session.render.show("ResourceMode", body, _COLUMNS)
+    guarded = Column("guarded", lambda row: " ".join(row["guarded"]))
+    columns = ("resource", "mode", "unfenced", "would reject", guarded, Column("said", _summary))
+    session.render.show("ResourceMode", body, columns)
     if body["unguarded"]:
         session.render.warning(f"effects write to {', '.join(body['unguarded'])}, which cannot be monitored")
 
 
-def said(row: Mapping[str, Any]) -> str:
+def _summary(row: Mapping[str, Any]) -> str:
     """A summary that shows whether the next mode is safe."""
     if row["mode"] == "off":
         return "writes without a token are not monitored"

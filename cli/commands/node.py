@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -18,13 +17,15 @@ from ...runtime.config_file import invalid, load
 from ...runtime.definitions import check_definitions
 from ...storage.formatting import IDENTITY
 from ...storage.reader import load_identity
-from ..app import FencepostCommand, current_session, end_at_last, run_async
-from ..output import Column
+from ..app import PATH, Session, run_async, schedule_exit, subcommand
+from ..output import Column, Columns
+
+_overrides = click.option(
+    "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override one setting of the file."
+)
 
 
-@click.command(
-    "start",
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost node start --config n1.toml",
         "fencepost node start --config n1.toml --set raft.election_timeout=2s",
@@ -37,20 +38,13 @@ from ..output import Column
     required=True,
     envvar="FENCEPOST_CONFIG",
     metavar="FILE",
-    type=click.Path(path_type=Path),
+    type=PATH,
     help="The node's TOML file.",
 )
-@click.option(
-    "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override one setting of the file."
-)
-@click.pass_context
-def start(ctx: click.Context, path: Path, overrides: tuple[str, ...]) -> None:
-    from ...runtime.logs import configure_logging
-
-    render = current_session().render
+@_overrides
+def start(session: Session, path: Path, overrides: tuple[str, ...]) -> int:
     configuration = load(path, overrides=overrides)
-    level = "debug" if current_session().settings.verbose else configuration.node.log_level
-    configure_logging(level, colored=render.colored(sys.stderr), server=True)
+    session.log_to_stderr(configuration.node.log_level, server=True)
     # A hung effect thread or disk must not keep the process from exiting.
     ends: list[threading.Timer] = []
 
@@ -62,14 +56,13 @@ def start(ctx: click.Context, path: Path, overrides: tuple[str, ...]) -> None:
             code = await run_node(configuration)
             return code
         finally:
-            ends.append(end_at_last(code))
+            ends.append(schedule_exit(code))
 
     try:
-        code = run_async(run, loop_factory=_loop_factory())
+        return run_async(run, loop_factory=_loop_factory())
     finally:
         for end in ends:
             end.cancel()
-    ctx.exit(code)
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -81,20 +74,16 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-@click.command(
-    "check-config",
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
     short_help="Check a node's configuration file.",
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
-    "the SQL of each effect is understood, handlers can be imported, and the data directory is this node's.",
+    "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's.",
 )
-@click.argument("path", metavar="FILE", type=click.Path(path_type=Path))
-@click.option(
-    "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override one setting of the file."
-)
-def check_config(path: Path, overrides: tuple[str, ...]) -> None:
-    render = current_session().render
+@click.argument("path", metavar="FILE", type=PATH)
+@_overrides
+def check_config(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
+    render = session.render
     configuration = load(path, overrides=overrides)
     problems, warnings = check_definitions(configuration)
     problems += run_async(lambda: _check_directory(configuration))
@@ -103,11 +92,7 @@ def check_config(path: Path, overrides: tuple[str, ...]) -> None:
     for warning in warnings:
         render.warning(warning)
     body = _describe(configuration)
-    columns = [
-        Column.of("cluster"), Column.of("node"), Column("voters", _voters), Column.of("peer"), Column.of("client"),
-        Column.of("data_dir"), Column.of("heartbeat"), Column.of("election_timeout"), Column.of("resources"),
-        Column.of("definitions_digest"),
-    ]  # fmt: skip
+    columns: Columns = [Column(key, _voters) if key == "voters" else key for key in body if key != "join"]
     if render.format == "table":
         render.line(f"{path}: ok")
     render.show("NodeConfiguration", body, columns)
@@ -118,7 +103,7 @@ def _voters(row: Mapping[str, Any]) -> str:
 
 
 async def _check_directory(configuration: NodeConfiguration) -> list[str]:
-    """Whether the data directory, if there is one already, belongs to this node. Touches nothing."""
+    """Check that an existing data directory belongs to this node."""
     path = configuration.node.data_dir
     if not (path / IDENTITY).exists():
         return []
@@ -131,7 +116,7 @@ async def _check_directory(configuration: NodeConfiguration) -> list[str]:
         return []
     return [
         f"node.data_dir: {path} belongs to node {identity.node_id} of cluster {identity.cluster_id}, "
-        f"and this file is of node {configuration.node.id} of cluster {configuration.cluster.id}"
+        f"but this file is for node {configuration.node.id} of cluster {configuration.cluster.id}"
     ]
 
 

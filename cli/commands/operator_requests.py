@@ -10,9 +10,9 @@ import click
 
 from ...raft import values
 from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
-from ..app import FencepostCommand, Session, UsageProblem, confirm, current_session, dry_run_option, yes_option
+from ..app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..output import PARTLY_COMMITTED
-from .command import LIST_COLUMNS, filter_options, find_commands, get_command
+from .command import LIST_COLUMNS, filter_options, find_commands
 from .request_batch import RequestBatch, Send
 
 _STATES = {
@@ -46,8 +46,7 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost command cancel order-1001 --note 'ordered twice'",
         "fencepost command cancel --resource ledger --lane alice --dry-run",
@@ -58,12 +57,11 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
 )
 @_selection
 @_note
-def cancel(note: str, **selection: Any) -> None:
-    _run("cancel", lambda client, each: client.cancel(each, note=note), **selection)
+def cancel(session: Session, note: str, **selection: Any) -> None:
+    _run(session, "cancel", lambda client, each: client.cancel(each, note=note), **selection)
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost command redrive order-1001",
         "fencepost command redrive --resource ledger --note 'bank is back' --yes",
@@ -76,12 +74,11 @@ def cancel(note: str, **selection: Any) -> None:
 @_selection
 @_note
 @click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
-def redrive(note: str, not_applied: bool, **selection: Any) -> None:
-    _run("redrive", lambda client, each: client.redrive(each, note=note, not_applied=not_applied), **selection)
+def redrive(session: Session, note: str, not_applied: bool, **selection: Any) -> None:
+    _run(session, "redrive", lambda client, each: client.redrive(each, note=note, not_applied=not_applied), **selection)
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost command resolve order-1001 --as done --note 'seen in the bank statement'",
         "fencepost command resolve --resource ledger --as failed --note 'not in the bank statement' --dry-run",
@@ -96,7 +93,7 @@ def redrive(note: str, not_applied: bool, **selection: Any) -> None:
 @click.option("--as", "outcome", type=click.Choice(["done", "failed"]), required=True, help="The outcome.")
 @click.option("--note", required=True, metavar="TEXT", help="Who checked, and where; recorded in the history.")
 @click.option("--result", default="", metavar="JSON", help="The result to record with --as done.")
-def resolve(outcome: str, note: str, result: str, **selection: Any) -> None:
+def resolve(session: Session, outcome: str, note: str, result: str, **selection: Any) -> None:
     try:
         text = values.encode(values.parse(result, unique_keys=True)).decode() if result else ""
     except values.InvalidValue as error:
@@ -104,11 +101,16 @@ def resolve(outcome: str, note: str, result: str, **selection: Any) -> None:
     if outcome == "failed" and selection["state"] == "dead":
         raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
     states = ("in-doubt", "dead") if outcome == "done" and selection["operation_id"] else ("in-doubt",)
-    _run("resolve", lambda client, each: client.resolve(each, outcome, note=note, result=text), states, **selection)
+    _run(
+        session,
+        "resolve",
+        lambda client, each: client.resolve(each, outcome, note=note, result=text),
+        states,
+        **selection,
+    )
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost command discard order-1001 --note 'refunded by hand'",
         "fencepost command discard --all --dry-run",
@@ -118,11 +120,12 @@ def resolve(outcome: str, note: str, result: str, **selection: Any) -> None:
 )
 @_selection
 @_note
-def discard(note: str, **selection: Any) -> None:
-    _run("discard", lambda client, each: client.discard(each, note=note), **selection)
+def discard(session: Session, note: str, **selection: Any) -> None:
+    _run(session, "discard", lambda client, each: client.discard(each, note=note), **selection)
 
 
 def _run(
+    session: Session,
     verb: str,
     send: Send,
     states: Sequence[str] = (),
@@ -139,14 +142,13 @@ def _run(
         raise click.UsageError("give either an ID, or filters or --all")
     if "" in filters.values():  # Probably an unset shell variable, which must not widen the selection.
         raise click.UsageError("a filter is empty")
-    session = current_session()
     states = [state] if state else states or _STATES[verb]
     if operation_id is None:
         rows, following = session.run(lambda client: find_commands(client, states, **filters))
         if following is not None:
             session.render.notice(f"more may match: --after-index {following}")
     elif dry_run:
-        rows = [dict(session.run(lambda client: get_command(client, operation_id)))]
+        rows = [session.ask_leader("command.get", id=operation_id)]
         retried = verb == "resolve" and rows[0].get("may_have_been_applied") and rows[0]["state"] in _STATES["cancel"]
         if rows[0]["state"] not in states and not retried:
             raise WrongState(f"cannot {verb} command {operation_id!r}: it is {rows[0]['state']}")

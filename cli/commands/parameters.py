@@ -1,21 +1,18 @@
-"""Option types with units, the same as in files."""
+"""Options and option types that several commands share."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from ...resources.common.settings import Kind
-
-if TYPE_CHECKING:
-    _ParamType = click.ParamType[Any]
-else:
-    _ParamType = click.ParamType  # generic only in newer versions of click
+from ...resources.common.settings import DURATION, Kind
+from ..app import PATH
 
 
-class SettingType(_ParamType):
+class SettingType(click.ParamType[Any]):
     """A click type from a kind of setting: durations become nanoseconds, sizes bytes."""
 
     def __init__(self, kind: Kind) -> None:
@@ -29,3 +26,19 @@ class SettingType(_ParamType):
             return self.kind.parse(value, Path())
         except ValueError as error:
             self.fail(str(error), param, ctx)
+
+
+def interval_option(default: str) -> Callable[[Any], Any]:
+    kind, text = SettingType(DURATION), "The polling interval."
+    return click.option("--interval", type=kind, default=default, show_default=True, metavar="DURATION", help=text)
+
+
+incarnation_option = click.option(
+    "--incarnation",
+    type=click.IntRange(min=2),
+    metavar="N",
+    help="Must exceed every earlier incarnation. Needed if this data predates another restore or recovery.",
+)
+data_dir_option = click.option(
+    "--data-dir", metavar="DIR", type=PATH, help="Read this data directory instead of asking a node. Takes no lock."
+)

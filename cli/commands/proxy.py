@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import click
 
-from ..app import FencepostCommand, current_session, run_async
+from ..app import PATH, Session, subcommand
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost proxy --config proxy.toml", "fencepost proxy --config proxy.toml --check"),
     short_help="A fence in front of an HTTP API that has none.",
     help="Run a proxy in front of an HTTP API that cannot compare tokens. It compares the token, recognises the "
@@ -24,29 +22,18 @@ from ..app import FencepostCommand, current_session, run_async
     "path",
     required=True,
     metavar="FILE",
-    type=click.Path(path_type=Path),
+    type=PATH,
     help="A TOML file with a table [proxy].",
 )
 @click.option("--check", is_flag=True, help="Validate the file and exit.")
-@click.pass_context
-def proxy(ctx: click.Context, path: Path, check: bool) -> None:
-    from ...runtime.logs import configure_logging
+async def proxy(session: Session, path: Path, check: bool) -> int:
     from ...runtime.proxy.settings import load_proxy
 
-    render = current_session().render
     settings = load_proxy(path, os.environ)
     if check:
-        render.line(f"{path}: ok")
-        return
-    configure_logging(
-        "debug" if current_session().settings.verbose else settings.log_level,
-        colored=render.colored(sys.stderr),
-        server=True,
-    )
+        session.render.line(f"{path}: ok")
+        return 0
+    from ...runtime.proxy.serving import run_proxy
 
-    async def run() -> int:
-        from ...runtime.proxy.serving import run_proxy
-
-        return await run_proxy(settings, os.environ)
-
-    ctx.exit(run_async(run))
+    session.log_to_stderr(settings.log_level, server=True)
+    return await run_proxy(settings, os.environ)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -12,16 +11,15 @@ import click
 
 from ...raft.core.configuration import Configuration
 from ...raft.node.admin.members import configuration_json
-from ...runtime.logs import configure_logging
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
-from ..app import FencepostCommand, UsageProblem, confirm, current_session, dry_run_option, yes_option
+from ..app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..offline import MEMBERS, members_text
 from ..output import Column, Columns
 from .cluster import parse_nodes
+from .parameters import incarnation_option
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost cluster recover --unsafe --data-dir n1 --dry-run",
         "fencepost cluster recover --unsafe --data-dir n1 --yes",
@@ -34,25 +32,19 @@ from .cluster import parse_nodes
     "interrupted, run it again.",
 )
 @click.option("--unsafe", is_flag=True, help="Required: acknowledged commands may be lost.")
-@click.option(
-    "--data-dir", required=True, metavar="DIR", type=click.Path(path_type=Path), help="The surviving node's data."
-)
+@click.option("--data-dir", required=True, metavar="DIR", type=PATH, help="The surviving node's data.")
 @click.option(
     "--nodes",
     metavar="ID=HOST:PORT,…",
     help="This node's address, and nodes to add as learners with empty directories. Default: this node alone.",
 )
-@click.option(
-    "--incarnation",
-    type=click.IntRange(min=2),
-    metavar="N",
-    help="Must exceed every earlier incarnation. Needed after an abandoned recovery or restore.",
-)
+@incarnation_option
 @dry_run_option
 @yes_option
-def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | None, dry_run: bool, yes: bool) -> None:
-    session = current_session()
-    configure_logging("warning", colored=session.render.colored(sys.stderr))
+def recover(
+    session: Session, unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | None, dry_run: bool, yes: bool
+) -> None:
+    session.log_to_stderr("warning")
     again = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(data_dir))}"
     if not unsafe:
         raise UsageProblem(
@@ -73,39 +65,6 @@ def recover(unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | 
         if not yes:
             confirm(f"Recover from {prospect.identity.node_id} alone", cluster_id=prospect.identity.cluster_id)
         prospect = force_recovery(data_dir, configure, incarnation=incarnation or 0)
-    _show(data_dir, prospect, configuration, warnings, dry_run)
-
-
-def consequences(prospect: Prospect) -> list[str]:
-    """The warnings shown before a recovery."""
-    node, before = prospect.identity.node_id, prospect.configuration
-    if prospect.resumed:
-        return [f"a recovery of {node} was interrupted; this one completes it"]
-    others = [member for member in before.members if member != node]
-    found = []
-    if before.voters == (node,) and not before.outgoing:
-        found.append(f"{node} is the only voter and needs nobody else: starting it is enough")
-    elif not before.is_voter(node):
-        found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
-    lost = f"everything after index {prospect.last_index} is lost, including acknowledged commands"
-    found.append(f"{lost} held only by {', '.join(others)}" if others else lost)
-    if prospect.last_index > prospect.commit_index:
-        first, last = prospect.commit_index + 1, prospect.last_index
-        which = f"entry {last} was" if first == last else f"entries {first} to {last} were"
-        found.append(
-            f"{which} not known to be committed on {node} and will be: others "
-            "may have committed other entries in their place, which are lost, and clients may have been told that "
-            "these commands were not executed"
-        )
-    old = prospect.identity.incarnation
-    found.append(
-        f"incarnation {prospect.incarnation} begins: nodes of incarnation {old} are refused permanently; "
-        "stop them, move their data directories away, and add them again with empty ones"
-    )
-    return found
-
-
-def _show(data_dir: Path, prospect: Prospect, configuration: Configuration, warnings: list[str], dry_run: bool) -> None:
     body = {
         "directory": str(data_dir),
         "cluster_id": prospect.identity.cluster_id,
@@ -135,7 +94,36 @@ def _show(data_dir: Path, prospect: Prospect, configuration: Configuration, warn
         MEMBERS,
     ]
     footer = list(warnings) if dry_run else _next(prospect.identity.node_id, configuration)
-    current_session().render.show("ClusterRecover", body, columns, footer=footer)
+    session.render.show("ClusterRecover", body, columns, footer=footer)
+
+
+def consequences(prospect: Prospect) -> list[str]:
+    """The warnings shown before a recovery."""
+    node, before = prospect.identity.node_id, prospect.configuration
+    if prospect.resumed:
+        return [f"a recovery of {node} was interrupted; this one completes it"]
+    others = [member for member in before.members if member != node]
+    found = []
+    if before.voters == (node,) and not before.outgoing:
+        found.append(f"{node} is the only voter and needs nobody else: starting it is enough")
+    elif not before.is_voter(node):
+        found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
+    lost = f"everything after index {prospect.last_index} is lost, including acknowledged commands"
+    found.append(f"{lost} held only by {', '.join(others)}" if others else lost)
+    if prospect.last_index > prospect.commit_index:
+        first, last = prospect.commit_index + 1, prospect.last_index
+        which = f"entry {last} was" if first == last else f"entries {first} to {last} were"
+        found.append(
+            f"{which} not known to be committed on {node} and will be: others "
+            "may have committed other entries in their place, which are lost, and clients may have been told that "
+            "these commands were not executed"
+        )
+    old = prospect.identity.incarnation
+    found.append(
+        f"incarnation {prospect.incarnation} begins: nodes of incarnation {old} are refused permanently; "
+        "stop them, move their data directories away, and add them again with empty ones"
+    )
+    return found
 
 
 def _incarnation(row: Mapping[str, Any]) -> str:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...raft.core.errors import FencepostError, NotFound, Outcome, WrongState
-
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
+from ...transport.client.api import Client
 
 CONCURRENT_LANES = 16
 

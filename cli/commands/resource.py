@@ -6,62 +6,48 @@ from typing import Any
 
 import click
 
-from ..app import FencepostCommand, confirm, current_session, dry_run_option, yes_option
-from ..output import Column, token_text
+from ..app import Session, confirm, dry_run_option, subcommand, yes_option
 from .status_notes import guarantee_warnings
 
 RELEASE_TIMEOUT_S = 300.0
 """Deleting a large ledger is slow."""
 
-_TOKEN = Column("token", lambda row: token_text(row.get("token")))
-_COLUMNS = (
-    Column.of("resource", "name"),
-    Column.of("kind"),
-    Column.of("guarantee"),
-    _TOKEN,
-    Column.of("holder"),
-    Column.of("activation"),
-    Column.of("error"),
-)
+_COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation", "error")
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost resource fences", "fencepost resource fences -o json"),
     short_help="Show the fence of every resource.",
     help="Read the fence stored in each resource: token (incarnation.term), holder and activation state.",
 )
-def fences() -> None:
-    session = current_session()
+def fences(session: Session) -> None:
     answer = session.ask_leader("resource.fences")
     rows: list[dict[str, Any]] = [{"name": name, **each} for name, each in answer["resources"].items()]
     session.render.show("ResourceFenceList", {"items": rows}, _COLUMNS, rows="items")
 
 
 _LIST_COLUMNS = (
-    Column.of("resource", "name"),
-    Column.of("kind"),
-    Column.of("guarantee"),
-    Column.of("activation"),
-    _TOKEN,
-    Column.of("pending"),
-    Column.of("under way", "in_flight"),
-    Column.of("dead"),
-    Column.of("in doubt", "in_doubt"),
-    Column.of("error", "last_error"),
+    "resource=name",
+    "kind",
+    "guarantee",
+    "activation",
+    "token",
+    "pending",
+    "under way=in_flight",
+    "dead",
+    "in doubt",
+    "error=last_error",
 )
 
 
-@click.command(
+@subcommand(
     "list",
-    cls=FencepostCommand,
     examples=("fencepost resource list", "fencepost resource list -o json"),
     short_help="List resources and their state.",
     help="List the leader's resources with their guarantee, activation state, and the number of commands that are "
     "pending, running, dead or in doubt.",
 )
-def list_resources() -> None:
-    session = current_session()
+def list_resources(session: Session) -> None:
     status = session.ask_leader("status")
     rows: list[dict[str, Any]] = [{"name": name, **each} for name, each in sorted(status["resources"].items())]
     session.render.show("ResourceList", {"items": rows}, _LIST_COLUMNS, rows="items")
@@ -69,23 +55,19 @@ def list_resources() -> None:
         session.render.warning(warning)
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost resource claim ledger", "fencepost resource claim ledger -o json"),
     short_help="Claim a resource's fence again.",
     help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
     "has an older token. Nothing is executed there until the claim succeeds.",
 )
 @click.argument("name")
-def claim(name: str) -> None:
-    session = current_session()
+def claim(session: Session, name: str) -> None:
     body = session.ask_leader("resource.claim", name=name)
-    columns = (Column.of("resource"), _TOKEN)
-    session.render.show("ResourceClaim", body, columns)
+    session.render.show("ResourceClaim", body, ("resource", "token"))
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost resource release ledger --dry-run", "fencepost resource release ledger --yes"),
     short_help="Take over the ledger of a deleted cluster.",
     help="Free a resource that answers WRONG_CLUSTER because its ledger belongs to a cluster that no longer exists. "
@@ -95,8 +77,7 @@ def claim(name: str) -> None:
 @click.argument("name")
 @dry_run_option
 @yes_option
-def release(name: str, dry_run: bool, yes: bool) -> None:
-    session = current_session()
+def release(session: Session, name: str, dry_run: bool, yes: bool) -> None:
     body = session.ask_leader("resource.release", resource=name)
     owner = body["owner"]
     if owner is None:
@@ -113,5 +94,5 @@ def release(name: str, dry_run: bool, yes: bool) -> None:
             if not yes:
                 confirm(f"Release {name}", cluster_id=owner)
             body = session.ask_leader("resource.release", resource=name, owner=owner, timeout_s=RELEASE_TIMEOUT_S)
-    columns = (Column.of("resource"), Column.of("owner"), _TOKEN, Column.of("holder"), Column.of("released"))
+    columns = ("resource", "owner", "token", "holder", "released")
     session.render.show("ResourceRelease", {**body, "dry_run": dry_run}, columns)

@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 import itertools
 import shlex
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import metadata
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
 from ...raft.core.errors import Busy, NoEndpoint, NoLeader
-from ...runtime.logs import configure_logging
 from ...storage.backup_files import (
     BackupDraft,
     BackupFile,
@@ -29,14 +27,13 @@ from ...storage.backup_files import (
 )
 from ...storage.disk import RealDisk
 from ...storage.restoring import restore_directory, restored_configuration
-from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
+from ...transport.client.api import Client
+from ..app import PATH, Session, UsageProblem, current_session, run_async, subcommand
 from ..offline import MEMBERS, committed_state, counts_of, label_json, read_contents
 from ..output import Column, Columns
 from .cluster import parse_nodes
+from .parameters import data_dir_option, incarnation_option
 from .status import STATUS_TIMEOUT_S, statuses
-
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
 
 SAVE_TIMEOUT_S = 30.0
 """The limit for each call; a large snapshot takes many."""
@@ -49,8 +46,7 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
 # -- save -------------------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost snapshot save monday.snapshot",
         "fencepost snapshot save tuesday.snapshot --data-dir n1",
@@ -61,24 +57,19 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
     "commands of an application's own state machine need a running node. FILE appears only once it is complete. "
     "Resource databases are not included: back them up afterwards.",
 )
-@click.argument("file", metavar="FILE", type=click.Path(path_type=Path))
+@click.argument("file", metavar="FILE", type=PATH)
 @click.option("--from", "source", metavar="HOST:PORT", help="The client address of the node to ask.")
-@click.option(
-    "--data-dir",
-    metavar="DIR",
-    type=click.Path(path_type=Path),
-    help="Read this data directory; nothing in it changes.",
-)
+@data_dir_option
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
-def save(file: Path, source: str | None, data_dir: Path | None, force: bool) -> None:
+def save(session: Session, file: Path, source: str | None, data_dir: Path | None, force: bool) -> None:
     if source and data_dir:
         raise UsageProblem("--from and --data-dir cannot be combined; nothing was written")
     file = file.absolute()
     refuse_existing(RealDisk(), file, overwrite=force)
     if data_dir is None:
-        run_async(lambda: _save_online(current_session(), file, source, force))
+        run_async(lambda: _save_online(session, file, source, force))
     else:
-        _save_offline(current_session(), file, data_dir, force)
+        _save_offline(session, file, data_dir, force)
 
 
 @contextmanager
@@ -180,16 +171,14 @@ _COLUMNS: Columns = [
 # -- inspect ----------------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost snapshot inspect backup.snapshot", "fencepost snapshot inspect backup.snapshot -o json"),
     short_help="Check a saved snapshot, and show what is in it.",
     help="Verify a saved snapshot, and show its cluster, time, members and command counts. The state of an "
     "application's own state machine is checksummed but not interpreted. Exit code 8 if the file is damaged.",
 )
-@click.argument("file", metavar="FILE", type=click.Path(path_type=Path))
-def inspect(file: Path) -> None:
-    session = current_session()
+@click.argument("file", metavar="FILE", type=PATH)
+def inspect(session: Session, file: Path) -> None:
     found = read_backup(RealDisk(), file.absolute())
     machine, application = read_contents(backup_contents(RealDisk(), found), found.label.snapshot.last_index)
     commands = counts_of(machine)
@@ -197,23 +186,22 @@ def inspect(file: Path) -> None:
     columns: Columns = [
         *_COLUMNS,
         "verified",
-        Column("state machine", lambda _: application.summary and _APPLICATION.format(**application.summary)),
-        *(Column(f"commands of {name}", _counts(name)) for name in commands),
+        Column.fixed("state machine", application.summary and _APPLICATION.format(**application.summary)),
+        *(Column.fixed(f"commands of {name}", _tally(counts)) for name, counts in commands.items()),
     ]
     session.render.show(
         "SnapshotInspect", body, columns, footer=() if commands or application.summary else ["it contains no commands"]
     )
 
 
-def _counts(resource: str) -> Any:
-    return lambda row: ", ".join(f"{number:,} {state}" for state, number in row["commands"][resource].items())
+def _tally(counts: dict[str, int]) -> str:
+    return ", ".join(f"{number:,} {state}" for state, number in counts.items())
 
 
 # -- restore ----------------------------------------------------------------------------------------
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         "fencepost snapshot restore backup.snapshot restored-n1 --node n1",
         "fencepost snapshot restore backup.snapshot new-n1 --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002",
@@ -223,21 +211,17 @@ def _counts(resource: str) -> Any:
     "same --nodes. The cluster starts a new incarnation, so its nodes and resources refuse any surviving old "
     "node. DIR must be empty or missing.",
 )
-@click.argument("file", metavar="FILE", type=click.Path(path_type=Path))
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("file", metavar="FILE", type=PATH)
+@click.argument("directory", metavar="DIR", type=PATH)
 @click.option("--node", required=True, metavar="ID", help="The node whose directory this is.")
 @click.option(
     "--nodes", metavar="ID=HOST:PORT,…", help="The voters of the restored cluster. Default: the members of the file."
 )
-@click.option(
-    "--incarnation",
-    type=click.IntRange(min=2),
-    metavar="N",
-    help="Must exceed every earlier incarnation. Needed if this file, or one as old, was restored before.",
-)
-def restore(file: Path, directory: Path, node: str, nodes: str | None, incarnation: int | None) -> None:
-    session = current_session()
-    configure_logging("warning", colored=session.render.colored(sys.stderr))
+@incarnation_option
+def restore(
+    session: Session, file: Path, directory: Path, node: str, nodes: str | None, incarnation: int | None
+) -> None:
+    session.log_to_stderr("warning")
     found = read_backup(RealDisk(), file.absolute())
     members = None if nodes is None else parse_nodes(nodes)
     configuration = restored_configuration(found.label.snapshot.configuration, members)

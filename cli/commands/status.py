@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
-from ...resources.common.settings import DURATION, format_duration
-from ..app import FencepostCommand, Session, current_session, run_async
+from ...resources.common.settings import format_duration
+from ...transport.client.api import Client
+from ..app import Session, subcommand
 from ..output import Column, Renderer, retention_text
 from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
-from .parameters import SettingType
+from .parameters import interval_option
 from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings
-
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
 
 STATUS_TIMEOUT_S = 2.0
 """The limit for one round of queries, so that a frozen node does not use up the whole timeout."""
@@ -37,24 +35,14 @@ _COLUMNS = (
 )
 
 
-def interval_option(default: str) -> Callable[[Any], Any]:
-    kind, text = SettingType(DURATION), "The polling interval."
-    return click.option("--interval", type=kind, default=default, show_default=True, metavar="DURATION", help=text)
-
-
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost status", "fencepost status -o json"),
     help="Show the nodes, the leader, blocked lanes and warnings. A leader is confirmed if it answers and either a "
     "majority of voters name it or it holds its lease. Exit code 3 if no node answers, 4 if there is no leader.",
 )
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
 @interval_option("1s")
-def status(watch: bool, interval: int) -> None:
-    run_async(lambda: _status(current_session(), watch, interval / 1e9))
-
-
-async def _status(session: Session, watch: bool, interval_s: float) -> None:
+async def status(session: Session, watch: bool, interval: int) -> None:
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
         while True:
             answers = await statuses(client)
@@ -67,7 +55,7 @@ async def _status(session: Session, watch: bool, interval_s: float) -> None:
                 return
             if session.render.closed:
                 return
-            await asyncio.sleep(interval_s)
+            await asyncio.sleep(interval / 1e9)
 
 
 async def statuses(client: Client, timeout_s: float | None = None) -> dict[str, Any]:
@@ -125,10 +113,9 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
     errors += [f"{name}: not defined here, and {count} waiting for it" for name, count in undefined.items()]
     if differences := (answer.get("state_digest") or {}).get("differences"):
         errors.append(f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED")
-    errors += [
-        *sent_snapshots(answer),
-        *([f"transferring leadership to {to}"] if (to := answer.get("transfer_to")) else []),
-    ]
+    errors += sent_snapshots(answer)
+    if target := answer.get("transfer_to"):
+        errors.append(f"transferring leadership to {target}")
     return {
         "endpoint": endpoint,
         "reachable": True,
@@ -158,8 +145,8 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
 
 def _failure(endpoint: str, error: FencepostError) -> str:
     """The error's message without the endpoint's address."""
-    said = error.message.removeprefix(f"{endpoint} ").removeprefix("could not be reached: ")
-    return said.replace("no endpoint answered status", "no answer")
+    message = error.message.removeprefix(f"{endpoint} ").removeprefix("could not be reached: ")
+    return message.replace("no endpoint answered status", "no answer")
 
 
 def _leader(bodies: Sequence[Mapping[str, Any]], answers: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -171,7 +158,7 @@ def _leader(bodies: Sequence[Mapping[str, Any]], answers: Mapping[str, Any]) -> 
     term, node = newest["term"], newest["leader"]
     voters, outgoing = list(newest.get("voters") or ()), list(newest.get("outgoing") or ())
     agree = {body["node_id"] for body in bodies if (body["term"], body.get("leader")) == (term, node)}
-    # A node that answered with a higher term has moved on: the claim is about the past.
+    # A higher term on any node makes the claim stale.
     highest = max(body["term"] for body in bodies)
     own = [body for body in bodies if (body["node_id"], body["role"], body["term"]) == (node, "leader", term)]
     # Either a majority names it now, or it reports that it holds its lease.
@@ -187,6 +174,18 @@ def _leader(bodies: Sequence[Mapping[str, Any]], answers: Mapping[str, Any]) -> 
         "address": address,
         "gone": not own and (highest > term or isinstance(answers.get(str(address)), FencepostError)),
     }
+
+
+def leader_text(leader: Mapping[str, Any]) -> str:
+    return f"{leader['node']} in term {leader['term']}, {'confirmed' if leader['confirmed'] else 'unconfirmed'}"
+
+
+def leader_resources(body: Mapping[str, Any]) -> dict[str, Any]:
+    return next((row["resources"] for row in body["nodes"] if row["node"] == body["leader"]["node"]), {})
+
+
+def is_ready(resource: Mapping[str, Any]) -> bool:
+    return resource["activation"].upper() == "ACTIVE" or not resource.get("required", True)
 
 
 def _leader_line(body: Mapping[str, Any]) -> str:

@@ -6,8 +6,7 @@ import asyncio
 import shlex
 import time
 from contextlib import ExitStack, aclosing
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -16,23 +15,21 @@ from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Answer, Wait
 from ...raft.values import encode, json_or_text, suggested
 from ...runtime.operation_ids import new_operation_id
-from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
+from ...transport.client.api import Client
+from ..app import PATH, Session, UsageProblem, run_async, subcommand
 from ..bulk.formats import records
 from ..bulk.journal import Journal
 from ..bulk.progress import progress_display
 from ..bulk.rows import Fields, parse_row, read_ahead
 from ..bulk.run import BulkRun, Fate, Summary
 from ..input_files import open_source, read_payload, stdin_has_input
-from ..output import Unended
+from ..output import Unfinished
 from ..payload import ReplayingRounded, parse_json, parse_time
 from ..unknown_names import confirm_at_terminal, warning_if_unknown
 
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
-
 PROBLEMS_SHOWN = 20
-STANDING_TIMEOUT_S = 1.0
-"""How long, beyond --timeout, an unanswered command may be asked after."""
+LOOKUP_TIMEOUT_S = 1.0
+"""Extra time after --timeout to look up the state of an unanswered command."""
 
 _BULK_ONLY = ("id_field", "lane_field", "payload_field", "lane_missing", "window", "resume_file", "stop_on_error")
 
@@ -46,12 +43,11 @@ many commands: JSON lines, a JSON array of objects, or CSV with a header (all va
 executed in the order of the file, also over retries and failovers. Malformed lines are reported and counted as
 refused; the rest continue. The run stops if the cluster is unavailable for --timeout, and is safe to repeat.
 
-Exit codes: 0 done; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command failed. Of a
-bulk run the first that applies: 5, 3 or 4, 6, 8, 2."""
+Exit codes: 0 done; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command failed. A
+bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 
 
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=(
         'fencepost submit ledger credit \'{"account": "alice", "cents": 250}\' --id order-1001 --lane alice',
         "fencepost submit deliveries store --bulk @webhooks.jsonl --id-field delivery "
@@ -81,33 +77,23 @@ bulk run the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option(
     "--window", type=click.IntRange(1, 10_000), default=256, show_default=True, help="Bulk: commands in flight."
 )
-@click.option(
-    "--resume-file", type=click.Path(path_type=Path), metavar="FILE", help="Bulk: record and skip finished lines."
-)
+@click.option("--resume-file", type=PATH, metavar="FILE", help="Bulk: record and skip finished lines.")
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
-@click.pass_context
-def submit(ctx: click.Context, /, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> None:
-    session = current_session()
+def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
+    ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
-    given = {
-        name for name in options
-        if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-    }  # fmt: skip
-    misplaced = given & ({"operation_id", "lane", "not_before", "deadline"} if bulk else set(_BULK_ONLY))
-    if misplaced:
-        names = ", ".join(
-            "--id" if name == "operation_id" else f"--{name.replace('_', '-')}" for name in sorted(misplaced)
-        )
+    excluded = ("operation_id", "lane", "not_before", "deadline") if bulk else _BULK_ONLY
+    given = [name for name in excluded if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE]
+    if names := ", ".join(sorted(param.opts[0] for param in ctx.command.params if param.name in given)):
         raise UsageProblem(f"{names}: only {'without' if bulk else 'with'} --bulk; nothing was sent")
     if options["operation_id"] == "":
-        # Most likely a variable that is not set. With a made-up id, trying again would act twice.
+        # Probably an unset shell variable. With a generated id, a retry would execute twice.
         raise UsageProblem("--id is empty; nothing was sent", next_step="omit --id to generate one")
     if bulk:
         if payload != "-" and not payload.startswith("@"):
-            raise UsageProblem("--bulk reads JSON lines: give @FILE, or - for stdin; nothing was sent")
+            raise UsageProblem("--bulk reads a file: give @FILE, or - for stdin; nothing was sent")
         confirm_at_terminal(session, resource, effect)
-        code = run_async(lambda: _submit_bulk(session, resource, effect, payload, wait, options))
-        ctx.exit(code)
+        return run_async(lambda: _submit_bulk(session, resource, effect, payload, wait, options))
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = [_time_of(name, options[name]) for name in ("not_before", "deadline")]
     if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():
@@ -119,7 +105,7 @@ def submit(ctx: click.Context, /, resource: str, effect: str, payload: str, bulk
     command = Command(operation_id, resource, effect, options["lane"], data, *times)
     check_command(command)
     confirm_at_terminal(session, resource, effect)
-    run_async(lambda: _submit_one(session, command, wait))
+    return run_async(lambda: _submit_one(session, command, wait))
 
 
 def _time_of(option: str, text: str | None) -> int:
@@ -144,12 +130,13 @@ async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
             try:
                 answer = await submitter.submit(command, wait=wait)
             except OutcomeUnknown as error:
-                raise await _as_far_as_known(client, command, error) from error
+                raise await _with_state(client, command, error) from error
     except asyncio.CancelledError:
         ask = suggested("command show", identity)
         render.warning(f"interrupted: whether {identity} was committed is unknown; {ask}")
         raise
-    render.show("Submission", describe(command, answer, wait), _COLUMNS)
+    body = describe(command, answer, wait)
+    render.show("Submission", body, ["waited for=wait" if key == "wait" else key for key in body])
     if answer.code:
         raise CommandFailed(
             f"{identity} was committed and is {answer.state}: {answer.detail or 'no reason given'}",
@@ -157,36 +144,18 @@ async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
         )
 
 
-async def _as_far_as_known(client: Client, command: Command, error: OutcomeUnknown) -> OutcomeUnknown:
-    """``error``, or what a leader says at once about where the command stands.
-
-    One of an effect that the leader does not know is committed and waits: a misspelt name looks like this.
-    """
+async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -> OutcomeUnknown:
+    """``error``, refined with the command's state if the leader has it."""
     identity = command.operation_id
     try:
-        found = await client.call("command.get", {"id": identity}, leader=True, timeout_s=STANDING_TIMEOUT_S)
+        found = await client.call("command.get", {"id": identity}, leader=True, timeout_s=LOOKUP_TIMEOUT_S)
     except FencepostError:
         return error
     why = f"it waits: {found['waiting_reason']}" if found.get("waiting_reason") else f"it is {found['state']}"
-    return Unended(
+    return Unfinished(
         f"operation {identity} was committed at index {found['index']} and was not answered in time; {why}",
         tried=error.tried, next_step=error.next_step,
     )  # fmt: skip
-
-
-_COLUMNS = [
-    "id",
-    "resource",
-    "effect",
-    "lane",
-    "waited for=wait",
-    "state",
-    "replayed",
-    "index",
-    "term",
-    "result",
-    "error",
-]
 
 
 def describe(command: Command, answer: Answer, wait: Wait) -> dict[str, Any]:
@@ -219,7 +188,7 @@ async def _submit_bulk(
         payload=options["payload_field"],
         lane_required=options["lane_missing"] == "error",
     )
-    # Names are wrong for every line or for none: say it once.
+    # Report an invalid name once, not for every line.
     check_command(Command("-", resource, effect, "", b""))
     shown = 0
     away: set[str] = set()
@@ -227,7 +196,7 @@ async def _submit_bulk(
     def on_problem(line: int, identity: str, error: FencepostError, fate: Fate) -> None:
         nonlocal shown
         if fate is Fate.NOT_SUBMITTED:
-            # It is the cluster, not the line: all that were under way hear the same. The summary counts them.
+            # All lines in flight get the same cluster error: show it once.
             if error.code in away:
                 return
             away.add(error.code)
@@ -239,7 +208,7 @@ async def _submit_bulk(
     with ExitStack() as stack:
         stream = open_source(source, stack)
         file = options["resume_file"]
-        journal = stack.enter_context(Journal(file, render.warning)) if file is not None else None
+        journal = Journal(file, render.warning, stack) if file is not None else None
         cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
         names = warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
         async with session.client() as client, names:
@@ -258,12 +227,14 @@ async def _submit_bulk(
                 ):
                     await run.run(parse_row(at, text, resource, effect, fields) async for at, text in lines)
             finally:
-                # Interrupted or not, what is known is said.
+                # An interrupted run also prints its summary.
                 if shown > PROBLEMS_SHOWN and not render.machine:
                     render.warning(f"{shown - PROBLEMS_SHOWN} more; -o json lists them")
                 run.summary.reroutes = client.reroutes.count
                 run.summary.longest_reroute_s = client.reroutes.longest_s
                 _show_summary(session, run.summary)
+    if fields.lane and run.summary.submitted and not run.used_lanes and not run.summary.resumed:
+        render.warning(f"--lane-field: no line has {fields.lane!r}, so the commands are not ordered")
     return run.summary.exit_code
 
 
@@ -273,8 +244,8 @@ def _show_summary(session: Session, summary: Summary) -> None:
     columns = [key.replace("_", " ") for key in counts]
     footer = []
     if summary.reroutes:
-        longest = f"{summary.longest_reroute_s:.1f} s"
-        footer.append(f"the leader changed {summary.reroutes} times; the longest pause was {longest}")
+        times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
+        footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
     if summary.stopped:
         footer.append(f"stopped {summary.stopped}; later lines were not read")
     if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED]:

@@ -5,20 +5,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import click
 
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...resources.common.settings import did_you_mean
-from ..app import FencepostCommand, Session, UsageProblem, current_session, run_async
-from .command import get_command
+from ...transport.client.api import Client
+from ..app import Session, UsageProblem, subcommand
 from .member import is_responsive, members_of
-from .status import STATUS_TIMEOUT_S, require_leader, statuses
-
-if TYPE_CHECKING:
-    from ...transport.client.api import Client
+from .status import STATUS_TIMEOUT_S, is_ready, leader_resources, leader_text, require_leader, statuses
 
 POLL_S = 0.1
 ROUND_S = 3.0
@@ -28,12 +24,7 @@ Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
 """Whether it holds now, and what was found."""
 
 
-class Never(Exception):
-    """The condition can no longer become true; the message says why."""
-
-
-@click.command(
-    cls=FencepostCommand,
+@subcommand(
     examples=("fencepost wait --for ready --timeout 30s", "fencepost wait --for command=order-1001:done"),
     short_help="Wait until the cluster or a command is ready.",
     help="""Wait until a condition holds.
@@ -50,18 +41,38 @@ In a rolling restart, wait for node=ID:caught-up before stopping the next node. 
 hold within --timeout (default 30s); 3 or 4 if there was no node or no leader at that time.""",
 )
 @click.option("--for", "condition", required=True, metavar="WHAT", help="The condition.")
-def wait(condition: str) -> None:
+async def wait(session: Session, condition: str) -> None:
     probe = parse_condition(condition)
-    run_async(lambda: _wait(current_session(), condition, probe))
+    found = "no answer yet"
+    error: FencepostError | None = None
+    limit_s = session.settings.timeout_s(30.0)
+    try:
+        async with asyncio.timeout(limit_s), session.client() as client:
+            while True:
+                try:
+                    holds, found = await probe(client)
+                    error = None
+                    if holds:
+                        break
+                except CheckFailed:  # The condition can no longer become true.
+                    raise
+                except NotFound as missing:
+                    found, error = missing.message, None
+                except FencepostError as failed:
+                    error = failed
+                await asyncio.sleep(POLL_S)
+    except TimeoutError:
+        if error is not None:
+            raise error from None
+        raise CheckFailed(f"{condition} did not hold in time; {found}", next_step="fencepost status") from None
+    session.render.show("Wait", {"for": condition, "found": found}, ["for", "found"])
 
 
 def parse_condition(text: str) -> Probe:
     """The probe for a value of ``--for``. Raises UsageProblem."""
     what, _, value = text.partition("=")
-    if text == "leader":
-        return _leader
-    if text == "ready":
-        return _ready
+    if text in ("leader", "ready"):
+        return lambda client: _leader(client, ready=text == "ready")
     if what == "applied" and value.isascii() and value.isdigit():
         return lambda client: _applied(client, int(value))
     identity, colon, state = value.rpartition(":")
@@ -80,51 +91,14 @@ def parse_condition(text: str) -> Probe:
     )
 
 
-async def _wait(session: Session, condition: str, probe: Probe) -> None:
-    found = "no answer yet"
-    error: FencepostError | None = None
-    limit_s = session.settings.timeout_s(30.0)
-    try:
-        async with asyncio.timeout(limit_s), session.client() as client:
-            while True:
-                try:
-                    holds, found = await probe(client)
-                    error = None
-                    if holds:
-                        break
-                except NotFound as missing:
-                    found, error = missing.message, None
-                except FencepostError as failed:
-                    error = failed
-                await asyncio.sleep(POLL_S)
-    except Never as end:
-        raise CheckFailed(f"{condition} can no longer hold; {end}", next_step="fencepost status") from None
-    except TimeoutError:
-        if error is not None:
-            raise error from None
-        raise CheckFailed(f"{condition} did not hold in time; {found}", next_step="fencepost status") from None
-    session.render.show("Wait", {"for": condition, "found": found}, ["for", "found"])
-
-
-async def _leader(client: Client) -> tuple[bool, str]:
+async def _leader(client: Client, *, ready: bool) -> tuple[bool, str]:
     body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
-    leader = body["leader"]
-    word = "confirmed" if leader["confirmed"] else "unconfirmed"
-    return leader["confirmed"], f"leader {leader['node']} in term {leader['term']}, {word}"
-
-
-async def _ready(client: Client) -> tuple[bool, str]:
-    body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
-    leader = body["leader"]
-    row = next((row for row in body["nodes"] if row["node"] == leader["node"]), None)
-    if row is None or not leader["confirmed"]:
-        return False, f"leader {leader['node']} in term {leader['term']} is unconfirmed"
-    optional = {name for name, resource in row["resources"].items() if not resource.get("required", True)}
-    waiting = {
-        name: state for name, state in row["activation"].items() if state.upper() != "ACTIVE" and name not in optional
-    }
-    why = {name: f" ({said})" for name in waiting if (said := row["resources"][name].get("last_error"))}
-    states = ", ".join(f"{name}:{state}{why.get(name, '')}" for name, state in (waiting or row["activation"]).items())
+    leader, resources = body["leader"], leader_resources(body)
+    if not ready or not leader["confirmed"]:
+        return leader["confirmed"], f"leader {leader_text(leader)}"
+    waiting = [name for name in resources if not is_ready(resources[name])]
+    why = {name: f" ({error})" for name in waiting if (error := resources[name].get("last_error"))}
+    states = ", ".join(f"{name}:{resources[name]['activation']}{why.get(name, '')}" for name in waiting or resources)
     return not waiting, f"leader {leader['node']} in term {leader['term']}; {states or 'no resources'}"
 
 
@@ -132,7 +106,8 @@ async def _applied(client: Client, index: int) -> tuple[bool, str]:
     body = require_leader(await client.call_all("status", {}, timeout_s=STATUS_TIMEOUT_S))
     members = [row for row in body["nodes"] if row["reachable"] and row["part"] in (None, "learner")]
     applied = {row["node"]: row["applied"] for row in members}
-    return min(applied.values()) >= index, "applied " + ", ".join(f"{node}:{at}" for node, at in applied.items())
+    found = ", ".join(f"{node}:{at}" for node, at in applied.items()) or "on no member"
+    return min(applied.values(), default=-1) >= index, f"applied {found}"
 
 
 class CaughtUp:
@@ -169,9 +144,8 @@ class CaughtUp:
 
 
 async def _command(client: Client, identity: str, state: str) -> tuple[bool, str]:
-    now = str((await get_command(client, identity))["state"])
+    now = str((await client.call("command.get", {"id": identity}, leader=True))["state"])
     found = f"command {identity} is {now}"
     if now in TERMINAL and state not in ("done", now):
-        # It ended in another state, so waiting longer is pointless.
-        raise Never(found)
+        raise CheckFailed(f"command={identity}:{state} can no longer hold; {found}", next_step="fencepost status")
     return (now in TERMINAL if state == "done" else now == state), found

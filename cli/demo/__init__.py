@@ -1,1 +1,1 @@
-"""``fencepost demo``: real processes, a real database, and a proof from what they left on disk."""
+"""``fencepost demo``: injects faults into real nodes and verifies the files they leave."""

@@ -1,4 +1,4 @@
-"""What is left on disk when every process has ended: the ledger, the nodes' logs, the client's journal."""
+"""The files of a finished demo: the ledger, the nodes' logs and the client's journal."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ class Evidence:
     """State by operation id, as the client was told."""
     errors: dict[str, str]
     expectations: list[dict[str, Any]]
-    """What the scenario set out to show."""
+    """Scenario-specific claims to verify."""
     exit_codes: list[tuple[str, int]]
-    """Of each node that was asked to stop."""
+    """For each node that got SIGTERM."""
     ledger: Ledger
     entries: list[LedgerEntry]
     logs: dict[str, Recovered]
@@ -83,7 +83,7 @@ def _read_entries(path: Path) -> list[LedgerEntry]:
 
 
 def replay(entries: list[Entry]) -> OutboxMachine:
-    """The outbox as those entries make it. Raises CheckFailed if they are not all from the first on."""
+    """Rebuild the outbox. Raises CheckFailed if an entry is missing."""
     machine = OutboxMachine()
     for index, entry in enumerate(entries, 1):
         if entry.index != index:

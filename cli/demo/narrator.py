@@ -7,31 +7,14 @@ import textwrap
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import NamedTuple
 
-from rich.console import Console, Group, RenderableType
+from rich.console import Console, RenderableType
 from rich.live import Live
-from rich.padding import Padding
-from rich.progress_bar import ProgressBar
-from rich.table import Table
-from rich.text import Text
 
 from ..output import Renderer
 
 WIDTH = 96
-
-
-class NodePicture(NamedTuple):
-    name: str
-    condition: str
-    role: str
-    fence: str
-
-
-class Picture(NamedTuple):
-    nodes: list[NodePicture]
-    submitted: int
-    answered: int
+PROBLEMS_SHOWN = 5
 
 
 class Narrator:
@@ -63,6 +46,8 @@ class Narrator:
 
     def finding(self, claim: str, problems: Sequence[str]) -> None:
         self._wrap("   FAILS  " if problems else "   holds  ", claim, "bold red" if problems else "green")
+        if len(problems) > PROBLEMS_SHOWN:
+            problems = [*problems[:PROBLEMS_SHOWN], f"and {len(problems) - PROBLEMS_SHOWN} more"]
         for problem in problems:
             self._wrap("          - ", problem, "bold red")
 
@@ -77,10 +62,10 @@ class Narrator:
         for command, purpose in rows:
             self._print(f"   {command:<{width}}   {purpose}".rstrip())
 
-    def picture(self, look: Callable[[], Picture]) -> AbstractContextManager[object]:
+    def live(self, draw: Callable[[], RenderableType]) -> AbstractContextManager[object]:
         if self._console is None:
             return nullcontext()
-        return Live(get_renderable=lambda: _draw(look()), console=self._console, refresh_per_second=8, transient=True)
+        return Live(get_renderable=draw, console=self._console, refresh_per_second=8, transient=True)
 
     def _wrap(self, prefix: str, text: str, style: str | None = None) -> None:
         for line in textwrap.wrap(text, WIDTH, initial_indent=prefix, subsequent_indent=" " * len(prefix)):
@@ -98,23 +83,3 @@ def narrator_for(render: Renderer, plain: bool) -> Narrator:
         return Narrator(render.notice)
     live = sys.stdout.isatty() and not plain
     return Narrator(render.line, Console(no_color=not render.colored(sys.stdout)) if live else None)
-
-
-_CONDITION_STYLES = {"frozen": "cyan", "killed": "red", "cut off": "red", "stopped": "yellow", "starting": "yellow"}
-
-
-def _draw(picture: Picture) -> RenderableType:
-    """The cluster as a small table with the client's progress under it."""
-
-    table = Table.grid(padding=(0, 3))
-    for node in picture.nodes:
-        style = _CONDITION_STYLES.get(node.condition) or ("bold" if node.role == "leader" else "")
-        table.add_row(*(Text(cell, style=style) for cell in (node.name, node.condition, node.role, node.fence)))
-    payments = Table.grid(padding=(0, 3))
-    under_way = picture.submitted - picture.answered
-    payments.add_row(
-        Text("payments"),
-        ProgressBar(total=max(picture.submitted, 1), completed=picture.answered, width=30),
-        Text(f"{picture.answered} answered, {under_way} pending", style="bold" if under_way > 10 else ""),
-    )
-    return Padding(Group(table, payments), (1, 0, 0, 3))

@@ -20,7 +20,7 @@ LEDGER_FILE = "ledger.db"
 JOURNAL_FILE = "submitted.jsonl"
 THINK_S = 1.5
 PAUSE_S = 0.02
-"""Between two payments of the client."""
+"""The interval between payments."""
 
 DEFINITIONS = f"""
 [resources.{RESOURCE}]
@@ -30,7 +30,7 @@ path = "{LEDGER_FILE}"
 schema = "CREATE TABLE IF NOT EXISTS entries(payment TEXT, account TEXT, cents INTEGER, memo TEXT)"
 [resources.{RESOURCE}.effects.pay]
 sql = "INSERT INTO entries VALUES (:operation_id, :account, :cents, :memo)"
-# The same with a declared think time, so that there is a moment in which to freeze or kill its leader.
+# The same with a delay, during which the leader can be frozen or killed.
 [resources.{RESOURCE}.effects.pay_slowly]
 sql = "INSERT INTO entries VALUES (:operation_id, :account, :cents, :memo)"
 think = "{THINK_S * 1000:.0f}ms"
@@ -66,12 +66,12 @@ class Payments:
         self._client = client
         self._journal = (folder / JOURNAL_FILE).open("x", encoding="utf-8", buffering=1)
         self._randomness = random.Random(seed)
-        self._under_way: set[asyncio.Task[None]] = set()
+        self._pending: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._last_answer_at = 0.0
 
     async def aclose(self) -> None:
-        for task in self._under_way:
+        for task in self._pending:
             task.cancel()
         await self.finish()
         self._journal.close()
@@ -89,8 +89,8 @@ class Payments:
         )
         self.note("submit", effect=effect, **payment._asdict())
         task = asyncio.create_task(self._submit(payment.command(effect)))
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
+        self._pending.add(task)
+        task.add_done_callback(self._pending.discard)
         return payment
 
     async def _submit(self, command: Command) -> None:
@@ -109,8 +109,7 @@ class Payments:
         """Add a line to the journal."""
         self._journal.write(json.dumps({"kind": kind, **fields}) + "\n")
 
-    def measure_anew(self) -> None:
-        """Begin a new measurement of the longest gap."""
+    def reset_gap(self) -> None:
         self.longest_gap_s = 0.0
         self._last_answer_at = time.monotonic()
 
@@ -127,5 +126,5 @@ class Payments:
         """Submit no more, and wait for every answer. Bounded by the client's timeout."""
         if self._timer is not None:
             self._timer.cancel()
-        if self._under_way:
-            await asyncio.wait(self._under_way)
+        if self._pending:
+            await asyncio.wait(self._pending)

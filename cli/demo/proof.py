@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from ...jepsen.cluster.logs import committed_entries
 from ...raft.core.token import FencingToken
@@ -14,15 +14,13 @@ from ...resources.common.audit import check_ledger
 from ...resources.common.ledger import AcceptedOperation
 from .evidence import Evidence, replay
 
-PROBLEMS_SHOWN = 5
-
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that was to be shown. It holds if there are no ``problems``."""
+    """A claim, which holds if there are no ``problems``."""
 
     claim: str
-    problems: list[str] = field(default_factory=list)
+    problems: list[str]
 
     @property
     def holds(self) -> bool:
@@ -30,7 +28,7 @@ class Finding:
 
 
 def prove(evidence: Evidence) -> list[Finding]:
-    """Everything a scenario promises, found to hold or not."""
+    """Check every claim of the scenario."""
     entries, disagreements = committed_entries(evidence.logs)
     machine = replay(entries)
     return [
@@ -52,21 +50,21 @@ def money(cents: int) -> str:
 
 
 def _exactly_once(evidence: Evidence) -> Finding:
-    """The application's own table decides what took effect, not the notes beside it."""
-    standing = Counter(entry.payment for entry in evidence.entries)
+    """Judged by the application's table, not by fencepost's own records."""
+    counts = Counter(entry.payment for entry in evidence.entries)
     by_id = {entry.payment: entry for entry in evidence.entries}
     problems = []
     for payment in evidence.submitted:
-        count = standing.pop(payment.operation_id, 0)
+        count = counts.pop(payment.operation_id, 0)
         answer = evidence.answers.get(payment.operation_id) or evidence.errors.get(payment.operation_id, "no answer")
         if count != 1:
             problems.append(f"{payment.operation_id} took effect {count} times (its client received: {answer})")
         elif tuple(by_id[payment.operation_id]) != tuple(payment):
-            stands = by_id[payment.operation_id]
-            problems.append(f"{payment.operation_id} was submitted as {payment[1:]} but stored as {stands[1:]}")
+            stored = by_id[payment.operation_id]
+            problems.append(f"{payment.operation_id} was submitted as {payment[1:]} but stored as {stored[1:]}")
         if answer != OperationState.SUCCEEDED:
             problems.append(f"{payment.operation_id}: its client received {answer}")
-    problems += [f"{payment!r} is in the ledger but was never submitted" for payment in standing]
+    problems += [f"{payment!r} is in the ledger but was never submitted" for payment in counts]
     number = len(evidence.submitted)
     return Finding(f"{number} payments submitted, and each took effect exactly once (guarantee: fenced)", problems)
 
@@ -123,7 +121,7 @@ def _stopped(evidence: Evidence) -> Finding:
     return Finding(f"{len(codes)} graceful shutdowns, each with exit code 0", problems)
 
 
-# -- what a scenario set out to show ------------------------------------------------------------------
+# -- per scenario -----------------------------------------------------------------------------------
 
 
 def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
@@ -136,7 +134,7 @@ def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
     refused = [
         refusal
         for refusal in evidence.ledger.refusals
-        if name in refusal.operations and _node_of(refusal.holder) == node and refusal.reason == "STALE_LEADER"
+        if name in refusal.operations and refusal.holder.startswith(f"{node}/") and refusal.reason == "STALE_LEADER"
     ]
     problems = []
     if not refused:
@@ -149,18 +147,13 @@ def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
             problems.append(f"the ledger refused {refusal.token} while its fence was at {refusal.stored}")
         if refusal.token not in tried_under:
             problems.append(f"{name} was refused under {refusal.token}; the log has no attempt with that token")
-        if not _said_so(evidence, node, refusal.token):
+        if not _logged_refusal(evidence, node, refusal.token):
             problems.append(f"{node} never logged that {refusal.token} was refused")
     seen = f" ({refused[0].token}, and the fence was at {refused[0].stored})" if refused else ""
     return Finding(f"{node}'s late write of {name} arrived and was refused{seen}", problems)
 
 
-def _node_of(holder: str) -> str:
-    """A holder is ``node/instance/boot``."""
-    return holder.partition("/")[0]
-
-
-def _said_so(evidence: Evidence, node: str, token: FencingToken) -> bool:
+def _logged_refusal(evidence: Evidence, node: str, token: FencingToken) -> bool:
     return any(
         line.get("event") == "refused at the fence" and line.get("token") == str(token)
         for line in evidence.node_logs[node]
@@ -168,7 +161,7 @@ def _said_so(evidence: Evidence, node: str, token: FencingToken) -> bool:
 
 
 def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
-    """A payment was done, its leader died before that was committed, and the next leader tried it again."""
+    """The leader died after the effect but before committing its outcome, and its successor retried."""
     name = row["operation_id"]
     operation = machine.operations.get(name)
     accepted = next((each for each in evidence.ledger.operations if each.operation_id == name), None)
@@ -185,7 +178,7 @@ def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
 
 
 def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
-    """A payment's leader died before it was done; the next one did it, once."""
+    """The leader died before the effect, and its successor executed it."""
     name = row["operation_id"]
     operation = machine.operations.get(name)
     accepted = next((each for each in evidence.ledger.operations if each.operation_id == name), None)

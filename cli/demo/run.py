@@ -14,7 +14,7 @@ from ..output import Renderer
 from .evidence import Evidence
 from .narrator import Narrator
 from .payments import LEDGER_FILE
-from .proof import PROBLEMS_SHOWN, Finding, prove
+from .proof import prove
 from .scenarios import SCENARIOS
 from .stage import Stage
 
@@ -36,10 +36,14 @@ async def run(
             f"fencepost demo: {title}",
             [(f"{nodes} nodes, seed {seed}", f"in {folder}{'' if keep else ', removed at the end'}")],
         )
-        async with Stage(folder, nodes, seed, narrator, command) as stage:
-            with narrator.picture(stage.picture):
+        async with Stage(folder, nodes, seed, narrator, command).running() as stage:
+            with narrator.live(stage.draw):
                 await play(stage)
-        findings = _judge(narrator, folder, stage.cluster.nodes)
+        narrator.act("The proof")
+        narrator.say("All nodes have stopped. The checks read only the ledger, the Raft logs and the client's journal.")
+        findings = prove(Evidence.read(folder, stage.cluster.nodes))
+        for finding in findings:
+            narrator.finding(finding.claim, finding.problems)
         if failed := sum(not finding.holds for finding in findings):
             stack.pop_all()  # Keep the files for diagnosis.
             narrator.verdict(f"FAILED, {failed} of {len(findings)} checks do not hold", good=False)
@@ -69,18 +73,6 @@ def _folder(keep: Path | None, stack: ExitStack) -> Path:
     except OSError as error:
         raise ConfigurationError(f"--keep: cannot use {keep}: {error.strerror or error}") from error
     return keep
-
-
-def _judge(narrator: Narrator, folder: Path, nodes: tuple[str, ...]) -> list[Finding]:
-    narrator.act("The proof")
-    narrator.say("All nodes have stopped. These checks read only the ledger, the Raft logs and the client's journal.")
-    findings = prove(Evidence.read(folder, nodes))
-    for finding in findings:
-        problems = finding.problems[:PROBLEMS_SHOWN]
-        if len(finding.problems) > PROBLEMS_SHOWN:
-            problems = [*problems, f"and {len(finding.problems) - PROBLEMS_SHOWN} more"]
-        narrator.finding(finding.claim, problems)
-    return findings
 
 
 def _next_commands(scenario: str, folder: Path, kept: bool) -> list[tuple[str, str]]:

@@ -11,7 +11,7 @@ from .payments import RESOURCE, THINK_S, Payment
 from .stage import Stage
 
 WARM_UP = 40
-"""Payments answered before anything is done to the nodes."""
+"""Payments answered before the first fault."""
 CATCH_TRIES = 5
 
 STAGES = {
@@ -92,7 +92,7 @@ async def crash_loop(stage: Stage) -> None:
     await stage.reached("dispatched", leader["node_id"], payment)
     followers = stage.others(leader["node_id"])
     stage.freeze(*followers)
-    await _in_ledger(stage, payment)
+    await until(lambda: stage.in_ledger(payment), within_s=10, what=f"{payment.operation_id} in the ledger")
     stage.kill(leader["node_id"])
     stage.thaw(*followers)
     tell.fact(f"{leader['node_id']} is killed; the ledger has {payment.operation_id}, but no outcome is committed")
@@ -144,7 +144,7 @@ async def rolling(stage: Stage) -> None:
     tell.act("Each node is stopped and started again, the leader last")
     tell.say("On SIGTERM a node finishes its running effects, transfers leadership and exits. Payments continue.")
     for node in [*stage.others(leader["node_id"]), leader["node_id"]]:
-        stage.payments.measure_anew()
+        stage.payments.reset_gap()
         codes = await stage.stop(node)
         await stage.payments.answered_more(5)
         status = await stage.cluster.ready()
@@ -182,7 +182,7 @@ async def _opening(stage: Stage) -> Status:
     tell.say(f"{number} processes replicate a log of payments. Only the leader executes them, in a SQLite ledger.")
     status = await stage.elected(first_effect=False)
     if gone := [node for node in stage.cluster.nodes if node not in stage.cluster.running()]:
-        # The others would go on without it, and what is shown next might need it.
+        # The scenario may need every node.
         raise CheckFailed(
             f"{', '.join(gone)} exited unexpectedly: {stage.cluster.last_line(gone[0])}", next_step="run it again"
         )
@@ -190,7 +190,7 @@ async def _opening(stage: Stage) -> Status:
         f"{status['node_id']} leads in term {status['term']}; it claimed the ledger with token "
         f"{token_text(status['resources'][RESOURCE]['token'])}, so lower tokens are now refused"
     )
-    stage.payments.measure_anew()
+    stage.payments.reset_gap()
     stage.payments.begin()
     await stage.payments.answered_more(WARM_UP)
     tell.fact(f"{stage.payments.answered} payments have succeeded, and a client keeps submitting more")
@@ -204,20 +204,13 @@ async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
         payment = stage.payments.pay("pay_slowly")
         await stage.reached("dispatched", node, payment)
         stage.freeze(node)
-        if stage.accepted(payment) is None:
+        if not await stage.in_ledger(payment):
             return payment
         stage.thaw(node)
     raise CheckFailed(
         f"{node} finished a payment of {THINK_S} s before it could be frozen, {CATCH_TRIES} times; nothing was shown",
         next_step="run it again when this machine is less busy",
     )
-
-
-async def _in_ledger(stage: Stage, payment: Payment) -> None:
-    async def look() -> bool:
-        return stage.accepted(payment) is not None
-
-    await until(look, within_s=10, what=f"{payment.operation_id} in the ledger")
 
 
 async def _follows(stage: Stage, node: str) -> None:
@@ -229,7 +222,7 @@ async def _follows(stage: Stage, node: str) -> None:
 
 
 async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -> Status:
-    """After the leader was killed: the next one, what became of the payment, and the node's return."""
+    """Wait for a killed leader's successor to finish the payment, then restart the node."""
     tell = stage.narrator
     successor = await stage.elected(besides=[leader["node_id"]])
     await stage.reached("succeeded", successor["node_id"], payment)
@@ -238,7 +231,7 @@ async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -
     stage.start(leader["node_id"])
     await stage.cluster.caught_up(int(successor["commit_index"]))
     tell.fact(f"{leader['node_id']} is started again and has caught up")
-    stage.payments.measure_anew()
+    stage.payments.reset_gap()
     await stage.payments.answered_more(5)
     return await stage.cluster.ready()
 

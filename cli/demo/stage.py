@@ -3,26 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import AsyncExitStack, aclosing, suppress
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
+
+from rich.console import Group, RenderableType
+from rich.padding import Padding
+from rich.progress_bar import ProgressBar
+from rich.table import Table
 
 from ...jepsen.cluster.local import LocalCluster, Status, until
 from ...jepsen.cluster.network import LocalNetwork
 from ...raft.core.errors import FencepostError
 from ...resources.common.audit import read_ledger
-from ...resources.common.ledger import AcceptedOperation, Refusal
+from ...resources.common.ledger import Refusal
+from ..app import in_background
 from ..output import token_text
-from .narrator import Narrator, NodePicture, Picture
+from .narrator import Narrator
 from .payments import DEFINITIONS, LEDGER_FILE, RESOURCE, Payment, Payments
 
 WATCH_S = 0.2
+_STYLES = {"frozen": "cyan", "killed": "red", "cut off": "red", "stopped": "yellow"}
 
 
 class Stage:
-    """An async context manager: entering starts the nodes, leaving ends every process."""
-
     def __init__(self, folder: Path, nodes: int, seed: int, narrator: Narrator, command: Sequence[str] | None) -> None:
         self.folder = folder
         self.narrator = narrator
@@ -34,24 +39,17 @@ class Stage:
         self.payments: Payments
         self._conditions = dict.fromkeys(self.cluster.nodes, "starting")
         self._seen: dict[str, Status] = {}
-        self._exit = AsyncExitStack()
 
-    async def __aenter__(self) -> Stage:
-        async with AsyncExitStack() as stack:
-            await stack.enter_async_context(self._network)
-            await stack.enter_async_context(self.cluster)
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[Stage]:
+        """Start the nodes, and kill any that remain when the block ends."""
+        async with self._network, self.cluster, self.cluster.client() as client:
             self.start()
-            client = await stack.enter_async_context(self.cluster.client())
-            self.payments = await stack.enter_async_context(aclosing(Payments(client, self.folder, self.seed)))
-            watcher = asyncio.create_task(self._watch())
-            stack.push_async_callback(_cancelled, watcher)
-            self._exit = stack.pop_all()
-        return self
+            self.payments = Payments(client, self.folder, self.seed)
+            async with aclosing(self.payments), in_background(self._watch()):
+                yield self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._exit.aclose()
-
-    # -- what is done to nodes ------------------------------------------------------------------------
+    # -- faults -------------------------------------------------------------------------------------
 
     def start(self, *nodes: str) -> None:
         self.cluster.start(*nodes)
@@ -78,18 +76,18 @@ class Stage:
         self._note("running", [node])
 
     async def stop(self, *nodes: str) -> dict[str, int]:
-        """SIGTERM; exit codes by node. The proof is told of them."""
+        """Send SIGTERM, and record and return the exit codes."""
         codes = await self.cluster.stop(*nodes)
         self._note("stopped", codes)
         for node, code in codes.items():
             self.payments.note("stopped", node=node, code=code)
         return codes
 
-    def _note(self, condition: str, nodes: Sequence[str] | dict[str, int]) -> None:
+    def _note(self, condition: str, nodes: Iterable[str]) -> None:
         for node in nodes:
             self._conditions[node] = condition
 
-    # -- what is seen -----------------------------------------------------------------------------------
+    # -- observations ---------------------------------------------------------------------------------
 
     def others(self, node: str) -> list[str]:
         return [other for other in self.cluster.nodes if other != node]
@@ -107,10 +105,9 @@ class Stage:
 
         return await until(look, within_s=30, what=f"{payment.operation_id} {state} on {node}")
 
-    def accepted(self, payment: Payment) -> AcceptedOperation | None:
-        """The ledger's own record of a payment."""
+    async def in_ledger(self, payment: Payment) -> bool:
         operations = read_ledger(self.folder / LEDGER_FILE).operations
-        return next((row for row in operations if row.operation_id == payment.operation_id), None)
+        return any(row.operation_id == payment.operation_id for row in operations)
 
     async def refusal(self, payment: Payment, *, within_s: float) -> Refusal | None:
         """Wait for the ledger to record that it refused a payment; None if it does not in time."""
@@ -124,7 +121,7 @@ class Stage:
         return None
 
     async def elected(self, besides: Sequence[str] = (), *, first_effect: bool = True) -> Status:
-        """Wait for a leader with every resource active, and its record of what the change took."""
+        """Wait for a leader with every resource active, and its election timings."""
         status = await self.cluster.ready(besides=besides)
         node, term = status["node_id"], str(status["term"])
 
@@ -139,41 +136,31 @@ class Stage:
         return await until(look, within_s=30, what=f"{node}'s first effect in term {term}")
 
     async def finish(self) -> None:
-        """The client gets its last answers, every node catches up, and all end."""
+        """Wait for all answers and for every node to catch up, then stop the nodes."""
         await self.payments.finish()
         status = await self.cluster.ready()
         await self.cluster.caught_up(int(status["commit_index"]))
         await self.stop()
 
-    def picture(self) -> Picture:
-        rows = []
-        for node in self.cluster.nodes:
-            condition, status = self._conditions[node], self._seen.get(node)
+    def draw(self) -> RenderableType:
+        """The live view: a row per node, and the client's progress."""
+        nodes, progress = Table.grid(padding=(0, 3)), Table.grid(padding=(0, 3))
+        for node, condition in self._conditions.items():
             role, fence = "", ""
-            if status is not None and condition in ("running", "frozen"):
-                role = f"{status['role']} in term {status['term']}"
-                resource = status["resources"][RESOURCE]
-                token = resource["token"]
-                if token is not None:
-                    fence = f"ledger {resource['activation']}, token {token_text(token)}"
-            if condition == "frozen":
-                role = f"believes: {role}" if role else ""
-            rows.append(NodePicture(node, condition, role, fence))
-        return Picture(rows, self.payments.submitted, self.payments.answered)
+            if (status := self._seen.get(node)) and condition in ("running", "frozen"):
+                role = f"{'believes: ' if condition == 'frozen' else ''}{status['role']} in term {status['term']}"
+                if (resource := status["resources"][RESOURCE])["token"]:
+                    fence = f"ledger {resource['activation']}, token {token_text(resource['token'])}"
+            style = "bold" if role.startswith("leader") else _STYLES.get(condition)
+            nodes.add_row(node, condition, role, fence, style=style)
+        submitted, answered = self.payments.submitted, self.payments.answered
+        bar = ProgressBar(total=max(submitted, 1), completed=answered, width=30)
+        progress.add_row("payments", bar, f"{answered} answered, {submitted - answered} pending")
+        return Padding(Group(nodes, progress), (1, 0, 0, 3))
 
     async def _watch(self) -> None:
-        """What a frozen node said last stays in the picture."""
+        """Poll the nodes for the live view. A frozen node keeps its last status."""
         while True:
-            running = [node for node in self.cluster.nodes if self._conditions[node] == "running"]
-            found = await asyncio.gather(*(self.cluster.status(node) for node in running))
-            for node, status in zip(running, found, strict=True):
-                if status is not None:
-                    self._seen[node] = status
-                elif self._conditions[node] == "running":
-                    self._seen.pop(node, None)
+            found = await self.cluster.statuses()
+            self._seen = {node: last for node, last in self._seen.items() if self._conditions[node] == "frozen"} | found
             await asyncio.sleep(WATCH_S)
-
-
-async def _cancelled(task: asyncio.Task[None]) -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)

@@ -54,6 +54,8 @@ class FakeNode:
             detail = cluster.addresses.get(cluster.leader, "")
             return _answer(request, AnswerStatus.RETRY, code="NOT_LEADER", detail=detail)
         cluster.received.append((command.operation_id, request.wait))
+        if code := cluster.rejected.get(command.operation_id):
+            return _answer(request, AnswerStatus.REFUSED, code=code)
         if cluster.refusals.get(command.operation_id, 0) > 0:
             cluster.refusals[command.operation_id] -= 1
             return _answer(request, AnswerStatus.RETRY, code="LEADERSHIP_LOST")
@@ -260,6 +262,7 @@ class FakeCluster:
     def __init__(self, *, leader: str = "n2", down: tuple[str, ...] = ()) -> None:
         self.requests: list[dict[str, Any]] = []
         self.under_way: set[str] = set()
+        self.rejected: dict[str, str] = {}
         self.final: set[str] = set()
         """Commands that nobody can decide about any more."""
         self.times: dict[str, tuple[int, int]] = {}

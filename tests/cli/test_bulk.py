@@ -15,9 +15,11 @@ from typing import Any
 import pytest
 
 from fencepost.cli.bulk.progress import progress_display
-from fencepost.cli.bulk.run import Fate, Summary
+from fencepost.cli.bulk.rows import Row
+from fencepost.cli.bulk.run import BulkRun, Fate, Summary
 from fencepost.cli.output import Renderer
 from fencepost.raft.core.errors import NoLeader
+from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from tests.waiting import eventually
 
@@ -300,7 +302,7 @@ def test_the_precedence_of_exit_codes() -> None:
 
 async def test_progress_as_lines(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "rows").write_text("{}\n\n{}\n{}\n")
-    summary = Summary(lines=2, fates=Counter({Fate.DONE: 1, Fate.REFUSED: 1}))
+    summary = Summary(fates=Counter({Fate.DONE: 1, Fate.REFUSED: 1}))
     with (tmp_path / "rows").open("rb") as stream:
         async with progress_display(Renderer(), summary, stream, line_every_s=0):
             for _ in range(3):
@@ -340,3 +342,40 @@ def test_wait_committed_asks_once(cluster: FakeCluster, tmp_path: Path) -> None:
     code, body = bulk(cluster, source, "--wait", "committed", "--lane-field", "lane")
     assert (code, counts(body)) == (0, {"done": 2})
     assert sorted(cluster.received) == [("a", Wait.COMMITTED), ("b", Wait.COMMITTED)]
+
+
+@pytest.mark.parametrize(("error", "exit_code"), [("OPERATION_ID_EXPIRED", 6), ("TOO_LARGE", 2)])
+def test_a_line_that_the_node_refuses_does_not_stop_the_run(cluster, tmp_path, error, exit_code):
+    cluster.rejected["a"] = error
+    code, body = bulk(cluster, write(tmp_path / "rows", [{"id": id, "k": "x"} for id in "abc"]), "--lane-field", "k")
+    assert (code, counts(body), body["stopped"]) == (exit_code, {"refused": 1, "done": 2}, None)
+
+
+@pytest.mark.parametrize(("field", "warns"), [("acount", True), ("account", False)])
+def test_a_lane_field_that_no_line_has_is_reported(cluster, tmp_path, field, warns):
+    source = write(tmp_path / "rows", [{"id": "a", "account": "x"}, {"id": "b"}])
+    result = run(
+        "submit", "ledger", "credit", "--bulk", source, "--lane-field", field, "--endpoints", cluster.endpoints
+    )
+    assert (result.exit_code, "not ordered" in result.stderr) == (0, warns)
+
+
+async def test_the_counts_add_up_after_an_interrupt_with_a_full_window():
+    sent = asyncio.Event()
+
+    class Silent:
+        async def submit(self, command, wait):
+            sent.set()
+            await asyncio.Future()
+
+    async def rows():
+        for line in (1, 2):
+            yield Row(line, Command(str(line), "ledger", "credit", "", b"{}"))
+
+    submission = BulkRun(Silent(), Wait.DONE, 1, False, None, print)
+    task = asyncio.create_task(submission.run(rows()))
+    await sent.wait()
+    task.cancel()
+    await asyncio.wait([task])
+    body = submission.summary.as_dict()
+    assert body["lines"] == sum(body[fate] for fate in FATES) == body["unknown"] == 1

@@ -135,6 +135,6 @@ def test_check_config_knows_whose_directory_it_is_s57(tmp_path: Path) -> None:
     result = run("node", "check-config", str(path), "--set", "cluster.id=other")
     assert result.exit_code == 2
     assert f"belongs to node {node_id} of cluster {cluster_id}" in result.stderr
-    assert f"this file is of node {node_id} of cluster other" in result.stderr
+    assert f"this file is for node {node_id} of cluster other" in result.stderr
     (directory / "identity").write_bytes(b"nothing of ours")
     assert "node.data_dir: " in run("node", "check-config", str(path)).stderr

@@ -103,3 +103,13 @@ def test_watch_gives_up_after_its_timeout(filled: FakeCluster) -> None:
     result = run("command", "watch", "op-0", "--endpoints", filled.endpoints, "--timeout", "300ms")
     assert result.exit_code == 8
     assert "command op-0 is dispatched and did not end in time" in result.stderr
+
+
+def test_watch_continues_when_the_history_is_trimmed(filled):
+    command = filled.commands["op-0"]
+    first, second, last = command["history"]
+    answers = [command | {"state": "dispatched", "history": [first, second]}, command | {"history": [first, last]}]
+    filled.nodes["n2"].call_command_get = lambda id: answers.pop(0)
+    result = run("command", "watch", "op-0", "--endpoints", filled.addresses["n2"], "-o", "jsonl")
+    states = [json.loads(line)["state"] for line in result.stdout.splitlines()]
+    assert states == ["committed", "dispatched", "succeeded"]

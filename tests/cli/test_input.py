@@ -8,10 +8,12 @@ import tracemalloc
 
 import pytest
 
+from fencepost.cli.app import UsageProblem
 from fencepost.cli.bulk.formats import records
 from fencepost.cli.bulk.rows import find
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin_has_input
 from fencepost.cli.output import Renderer
+from fencepost.cli.payload import parse_time
 from fencepost.raft.core.errors import CommandInvalid
 
 from .running import PROGRAM, environment, run, run_json
@@ -150,3 +152,15 @@ def test_a_full_resume_file_does_not_stop_the_run(cluster, tmp_path):
     code, again = run_json(*words, input=lines)
     assert code == 0
     assert 0 < again["resumed"] < 50
+
+
+def test_closed_stdin_is_a_usage_error(monkeypatch):
+    monkeypatch.setattr("sys.stdin", None)
+    with pytest.raises(UsageProblem, match="standard input is closed"):
+        read_payload("-")
+
+
+@pytest.mark.parametrize("year", [1960, 9999])
+def test_a_time_out_of_range_is_named(year):
+    with pytest.raises(ValueError, match=f"{year}.* before 1970 or too far"):
+        parse_time(f"{year}-01-01T00:00Z", 0)

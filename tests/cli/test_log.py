@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
 
+from fencepost.cli.commands.log import _tail_directory
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import Persist
@@ -175,16 +178,28 @@ def test_following_shows_what_comes(folder: Path) -> None:
     try:
         assert process.stdout is not None
         assert json.loads(process.stdout.readline())["index"] == 6
-        directory = DataDirectory.open(folder / "n1", cluster_id="c1", node_id="n1", voters=("n1",))
-        store, _ = FileLogStore.open(directory)
-        store.start_stepped(lambda sequence: None, lambda error: None)
-        store.append(Persist(1, HardState(4, ""), 6, [Entry(6, 4, 0, START_NS + 9, b"")], 0))
-        store.step()
-        store.close()
-        directory.close()
+        replace_last_entry(folder)
         row = json.loads(process.stdout.readline())
         assert (row["index"], row["term"], row["entry_kind"]) == (6, 4, "no-op")
     finally:
         process.terminate()
         process.communicate(timeout=20)
     assert process.returncode == 143
+
+
+def replace_last_entry(folder):
+    directory = DataDirectory.open(folder / "n1", cluster_id="c1", node_id="n1", voters=("n1",))
+    store, _ = FileLogStore.open(directory)
+    store.start_stepped(lambda sequence: None, lambda error: None)
+    store.append(Persist(1, HardState(4, ""), 6, [Entry(6, 4, 0, START_NS + 9, b"")], 0))
+    store.step()
+    store.close()
+    directory.close()
+
+
+async def test_following_sees_a_write_made_while_the_first_rows_are_printed(folder):
+    async with asyncio.timeout(20), aclosing(_tail_directory(folder / "n1", 2)) as batches:
+        assert [row["index"] for row in await anext(batches)] == [5, 6]
+        replace_last_entry(folder)
+        assert [(row["index"], row["term"]) for row in await anext(batches)] == [(6, 4)]
+        assert await anext(batches) == []

@@ -359,3 +359,11 @@ def test_status_warns_of_clock_skew_and_a_lowered_guarantee(cluster):
         "clock skew: n3 is 9.0 s behind the majority; check its time synchronisation",
         "clock skew: cluster time is 2.0 h ahead of the nodes' clocks, and never goes back",
     ]
+
+
+def test_wait_for_applied_fails_cleanly_if_no_endpoint_is_a_member(cluster):
+    status = cluster.nodes["n1"].call_status() | {"voters": ["n2", "n3"]}
+    cluster.nodes["n1"].call_status = lambda: status
+    assert (
+        run("wait", "--for", "applied=1", "--endpoints", cluster.addresses["n1"], "--timeout", "300ms").exit_code == 8
+    )
