@@ -12,7 +12,7 @@ import pytest
 from fencepost import ConfigurationError, Retention
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown, UnknownEntry
-from fencepost.raft.node.apply.machines import Discardable, PreparingMachine
+from fencepost.raft.node.apply.machines import PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
 from fencepost.runtime.embedding.dedupe import Ids, Remembered
@@ -263,7 +263,8 @@ def test_a_snapshot_is_read_before_it_is_taken_over(kind: type[Counters]) -> Non
     assert machine.ids.find("x") is not None
     # This is how a node does it.
     assert isinstance(machine, PreparingMachine)
-    assert isinstance(prepared, Discardable)
+    prepared.discard()
+    assert prepared.state is None
 
 
 def test_a_node_that_had_no_machine_may_be_given_one_if_nothing_was_proposed() -> None:
