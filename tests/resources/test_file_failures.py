@@ -31,6 +31,9 @@ EFFECTS = {
 BATCH = [attempt(name, index, lane="k") for index, name in enumerate("abc", 1)]
 LATER = [*BATCH, attempt("d", 4, lane="k")]
 
+PARTS = 4
+"""The quadratic tests are split, so that workers share them and none reaches the hang timeout."""
+
 CALLS = [name for name in vars(Calls) if not name.startswith("_")]
 
 
@@ -164,9 +167,10 @@ def look_again(subject: FileSubject) -> None:
 
 
 @pytest.mark.endure
-def test_dead_before_every_call_and_its_successor_too(tmp_path: Path) -> None:
+@pytest.mark.parametrize("part", range(PARTS))
+def test_dead_before_every_call_and_its_successor_too(tmp_path: Path, part: int) -> None:
     trace = calls_of(tmp_path / "measured")
-    for at in range(1, len(trace) + 1):
+    for at in range(1 + part, len(trace) + 1, PARTS):
         for then in range(1, 2 * len(trace)):
             subject = subject_in(tmp_path / f"{at}-{then}")
             with pytest.raises(Died):
@@ -285,10 +289,11 @@ async def test_a_full_disk_is_no_failure_of_a_command(tmp_path: Path) -> None:
 
 
 @pytest.mark.endure
-def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path) -> None:
+@pytest.mark.parametrize("part", range(PARTS))
+def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: int) -> None:
     """The old one stops before a call, the new one before one of its own; then the old one goes on to its end."""
     trace = calls_of(tmp_path / "measured")
-    for at in range(1, len(trace) + 1):
+    for at in range(1 + part, len(trace) + 1, PARTS):
         for then in range(1, 2 * len(trace)):
             subject = subject_in(tmp_path / f"{at}-{then}")
             if not interleave(subject, at, then):
