@@ -59,7 +59,7 @@ class ReplayingRounded:
 
 
 def parse_time(text: str, now_ns: int) -> int:
-    """A moment in nanoseconds since the Unix epoch: ``+10m`` from now, or ISO 8601 with its zone. Raises ValueError."""
+    """Parse ``+10m`` or ISO 8601 with a zone to nanoseconds since the epoch. Raises ValueError, CommandInvalid."""
     if text.startswith("+"):
         return now_ns + parse_duration(text[1:])
     try:
@@ -69,5 +69,5 @@ def parse_time(text: str, now_ns: int) -> int:
     if moment.tzinfo is None:
         raise ValueError(f"{text!r} has no zone; write {text}Z for UTC, or {text}+01:00")
     if not 0 <= moment.timestamp() * 1e9 < TIME_NS_MAX:
-        raise ValueError(f"{text!r} is before 1970 or too far in the future")
+        raise CommandInvalid(f"{text!r} is before 1970 or too far in the future")
     return int(moment.timestamp()) * 1_000_000_000 + moment.microsecond * 1000

@@ -162,5 +162,5 @@ def test_closed_stdin_is_a_usage_error(monkeypatch):
 
 @pytest.mark.parametrize("year", [1960, 9999])
 def test_a_time_out_of_range_is_named(year):
-    with pytest.raises(ValueError, match=f"{year}.* before 1970 or too far"):
+    with pytest.raises(CommandInvalid, match=f"{year}.* before 1970 or too far"):
         parse_time(f"{year}-01-01T00:00Z", 0)
