@@ -4,10 +4,8 @@ does not. `make outbox` is the long one."""
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,8 +16,7 @@ from fencepost.jepsen.cluster.nemesis import FAULTS, SCHEDULE
 from fencepost.jepsen.cluster.run import Settings, run
 
 from ..cli.running import environment
-from ..servers.postgres import postgres_programs
-from ..servers.program import missing
+from ..servers.program import require, shared_folder
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
@@ -64,12 +61,9 @@ queue.DispatchQueue.release_lane = lambda self, name, returned: [offer(self, eac
 @pytest.fixture
 def folder() -> Iterator[Path]:
     """One that the user of the database server may enter."""
-    if postgres_programs() is None:
-        missing("a PostgreSQL server", "postgresql")
-    path = Path(tempfile.mkdtemp(prefix="fencepost-outbox-"))
-    path.chmod(0o755)
-    yield path
-    shutil.rmtree(path, ignore_errors=True)
+    require("initdb", package="postgresql")
+    with shared_folder() as path:
+        yield path
 
 
 async def play(folder, *, commands, seed, prelude="", schedule=SCHEDULE):

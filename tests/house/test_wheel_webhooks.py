@@ -2,11 +2,9 @@
 
 import asyncio
 import json
-import tempfile
 from contextlib import AsyncExitStack
 from decimal import Decimal
 from functools import partial
-from pathlib import Path
 
 import asyncpg
 import pytest
@@ -15,6 +13,7 @@ from fencepost.jepsen.cluster.keyed_api import read_calls
 from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.jepsen.cluster.servers import ApiServer, PostgresServer
 
+from ..servers.program import require, shared_folder
 from .test_wheel import owner, wheel
 
 __all__ = ["owner", "wheel"]
@@ -51,6 +50,7 @@ async def submit(cluster, program, resource):
 
 
 async def test_every_value_arrives_once_and_unchanged(owner, data_folder):
+    require("initdb", package="postgresql")
     deliveries = [*(data_folder / "webhooks.jsonl").read_text().splitlines(), HARD]
     # Operation ids are unique across resources, so each line gets one for each.
     ids = [exact(line)["delivery"] for line in deliveries]
@@ -58,8 +58,7 @@ async def test_every_value_arrives_once_and_unchanged(owner, data_folder):
     expected = dict(zip(ids, map(exact, lines), strict=True))
     program = str(owner.with_name("fencepost"))
     async with AsyncExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        folder.chmod(0o755)
+        folder = stack.enter_context(shared_folder())
         database = await stack.enter_async_context(PostgresServer(folder))
         api = await stack.enter_async_context(ApiServer(folder))
         definitions = RESOURCES % (database.url, api.port)

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -17,15 +15,6 @@ import pytest
 from fencepost.jepsen.cluster import servers
 
 from .program import require, running, shared
-
-
-def postgres_programs() -> Path | None:
-    """The folder with the newest initdb and postgres; Debian does not put them on the path."""
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
-    if found:
-        return found[-1].parent
-    on_path = shutil.which("initdb")
-    return Path(on_path).resolve().parent if on_path else None
 
 
 class PostgresServer(servers.PostgresServer):
