@@ -81,9 +81,7 @@ def test_the_front_door_loads_no_command_line_and_no_library_of_a_resource() -> 
     assert "fencepost.runtime.embedding.node" in modules
     unwanted = {"click", "uvloop", "asyncpg", "redis", "starlette", "uvicorn", "fastapi", "prometheus_client"}
     assert not {name for name in modules if name.partition(".")[0] in unwanted}
-    ours = {name for name in modules if name.startswith(("fencepost.cli.", "fencepost.jepsen"))}
-    assert not {name for name in ours if name.startswith(("fencepost.cli.commands", "fencepost.jepsen"))}
-    assert not ours & {"fencepost.cli.main", "fencepost.cli.app", "fencepost.cli.output", "fencepost.cli.demo"}
+    assert not {name for name in modules if name.startswith(("fencepost.cli", "fencepost.jepsen"))}
     assert ("rich" in modules) <= ("rich" in loaded("import structlog"))
 
 

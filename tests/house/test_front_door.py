@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import fencepost
+import fencepost.plugin
 import fencepost.testing
 from fencepost.raft.core.errors import all_errors
 
@@ -63,10 +64,15 @@ def test_every_client_error_and_fence_error_is_exported():
 
 def test_every_class_that_the_python_guides_name_is_exported():
     root = Path(__file__).parents[2]
-    sources = [path.read_text() for part in ("raft", "transport", "cli") for path in (root / part).rglob("*.py")]
+    sources = [
+        path.read_text()
+        for part in ("raft", "transport", "resources", "runtime")
+        for path in (root / part).rglob("*.py")
+    ]
     classes = set(re.findall(r"^class (\w+)", "\n".join(sources), re.MULTILINE))
     pages = [path.read_text() for path in (root / "README.md", *(root / "docs").rglob("*.md"))]
     guides = [page for page in pages if re.search(r"from fencepost(\.testing)? import", page)]
     named = classes & set(re.findall(r"`(?:fencepost\.)?([A-Z]\w+)[`(.]", "\n".join(guides)))
+    named -= set(re.findall(r"^class (\w+)", "\n".join(guides), re.MULTILINE))  # The reader's own.
     assert "Node" in named
-    assert named <= {*fencepost.__all__, *fencepost.testing.__all__}
+    assert named <= {*fencepost.__all__, *fencepost.testing.__all__, *fencepost.plugin.__all__}
