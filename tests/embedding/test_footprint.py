@@ -14,6 +14,7 @@ import warnings
 from pathlib import Path
 from typing import Any
 
+import pytest
 import structlog
 
 from tests.waiting import eventually
@@ -36,6 +37,7 @@ def of_the_process() -> dict[str, Any]:
     }
 
 
+@pytest.mark.filterwarnings("ignore:.*get_event_loop_policy:DeprecationWarning")  # Read by this test alone.
 def test_nothing_is_left_of_three_nodes_and_nothing_of_the_process_is_changed(tmp_path: Path) -> None:
     before = of_the_process()
     threads = set(threading.enumerate())
