@@ -274,7 +274,8 @@ def test_s12_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mo
     # Without a journal: its own failure would end the file system before the data's is seen.
     command = ["mkfs.ext4", "-q", "-O", "^has_journal", "-E", "lazy_itable_init=0", os.fspath(image)]
     subprocess.run(command, check=True, capture_output=True)
-    mounts.mount(place, "-o", "loop,errors=continue", os.fspath(image))
+    # With dioread_nolock, recent kernels answer reads of the lost pages with EIO until the next mount.
+    mounts.mount(place, "-o", "loop,errors=continue,nodioread_nolock", os.fspath(image))
     directory, store, failures = open_store(place)
     acknowledged = 0
     ballast = below / "ballast"
