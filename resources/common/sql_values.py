@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 from collections.abc import Callable, Sequence
@@ -57,6 +58,17 @@ def keeps_digits(stored: float, number: float | Decimal) -> bool:
     exact = as_decimal(number)
     digits = len(bytes(exact.as_tuple().digits).rstrip(b"\0")) or 1
     return exact in (as_decimal(stored), Decimal(f"{stored:.{digits - 1}e}"))
+
+
+def result_keys(columns: list[str]) -> list[str]:
+    """A distinct key for each column. The last one named ``a`` keeps that key; earlier ones get ``a_1``, ``a_2`` …"""
+    if len(set(columns)) == len(columns):
+        return columns
+    keys = list(columns)
+    for index, name in enumerate(columns):
+        if name in columns[index + 1 :]:
+            keys[index] = next(key for number in itertools.count(1) if (key := f"{name}_{number}") not in keys)
+    return keys
 
 
 def result_of(rows: list[dict[str, Any]]) -> bytes:

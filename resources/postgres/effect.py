@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
-
-import msgspec
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ..common.errors import unusable
 from ..common.named_parameters import number_parameters
 from ..common.settings import SQL, setting
-from ..common.sql_values import parameters_of, result_of
+from ..common.sql_values import parameters_of, result_keys, result_of
 from .connection import Session
+from .plans import ScaleProbe, plan_of, targets_of
 from .run import Runs
 from .tables import SCHEMA_NAME
 from .values import Type, fit, type_of
 
 _STATEMENTS = ("INSERT", "UPDATE", "DELETE", "MERGE", "SELECT", "WITH")
 _PARAMETER = re.compile(r"(?:parameter|query argument) \$(\d+)")
-_PROBE = "7." + "1" * 100
-_PROBES = {"numeric": _PROBE, "numeric[]": [_PROBE]}
-_ROUNDED_PROBE = re.compile(r"(?<![\d.])7(?:\.1+)?}?'?::numeric\(\d+,(\d+)\)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +48,7 @@ class Statement:
         self.identifiers = numbered.identifiers
         self._prepared: Any = None
         self._types: list[Type] = []
-        self._returns = False
+        self._keys: list[str] = []
         self.runs = Runs(numbered)
         """The same statement for many attempts at once."""
         if not numbered.words or numbered.words[0].upper() not in _STATEMENTS:
@@ -83,7 +78,7 @@ class Statement:
         self.runs.forget()
         prepared = await connection.prepare(self.sql)
         self._types = [await type_of(connection, kind.oid, kind.name) for kind in prepared.get_parameters()]
-        self._returns = bool(prepared.get_attributes())
+        self._keys = result_keys([column.name for column in prepared.get_attributes()])
         self._prepared = prepared
 
     async def describe(self, connection: Session) -> Exception | None:
@@ -95,26 +90,19 @@ class Statement:
             rounded = rf"(round|trunc)\s*\(\s*(cast\s*\(\s*)?\${index + 1}\b|{cast}\w+\s*\("
             if re.search(rf"{cast}(date|real|float[48]?|double)\b", self.sql, re.IGNORECASE):
                 self._types[index] = wanted.throughout(cast=True)
-            elif wanted.name in _PROBES and not re.search(rounded, self.sql, re.IGNORECASE):
+            elif wanted.name in ("numeric", "numeric[]") and not re.search(rounded, self.sql, re.IGNORECASE):
                 await connection.apart(self._find_scale, connection, index)
         return None
 
     async def _find_scale(self, connection: Session, index: int) -> None:
-        """A parameter's type has no scale, but the plan for a known value shows that value as it would be stored."""
-        scales = Counter(_ROUNDED_PROBE.findall(await self._plan(connection, index)))
-        scales -= Counter(_ROUNDED_PROBE.findall(await self._plan(connection)))
-        if scales:
-            self._types[index] = self._types[index].throughout(scale=max(map(int, scales)))
-
-    async def _plan(self, connection: Session, probed: int | None = None) -> str:
-        explain = await connection.prepare(f"EXPLAIN (FORMAT JSON, VERBOSE) {self.sql}")
-        values = [_PROBES[self._types[index].name] if index == probed else None for index in range(len(self._names))]
-        return bytes(await explain.fetchval(*values)).decode()
+        wanted = self._types[index]
+        scale = await ScaleProbe(connection, len(self._names), index + 1, wanted.name).scale(self.sql)
+        if scale is not None:
+            self._types[index] = wanted.throughout(scale=scale)
 
     async def targets(self, connection: Any) -> set[tuple[str, str]]:
-        """Schema and name of the tables that it changes itself; what triggers and functions change is in no plan.
-        Raises the server's errors."""
-        return set(_changed(msgspec.json.decode(await self._plan(connection))))
+        """The tables that it modifies directly, not through triggers or functions. Raises the server's errors."""
+        return targets_of(await plan_of(connection, self.sql, [None] * len(self._names)))
 
     def bind(self, attempt: Attempt) -> list[Any]:
         """The values of ``$1``, ``$2`` … Raises :class:`NotBindable`, naming what is missing or does not fit."""
@@ -126,23 +114,9 @@ class Statement:
         if len(values) > 1:
             await self.runs.prepare(connection)
             found = await self.runs.send(values)
-            return [result_of(rows) if self._returns else b'{"rows":%d}' % len(rows) for rows in found]
+            return [result_of(rows) if self._keys else b'{"rows":%d}' % len(rows) for rows in found]
         rows = await self._prepared.fetch(*values[0])
-        if self._returns:
-            return [result_of([dict(row) for row in rows])]
+        if self._keys:
+            return [result_of([dict(zip(self._keys, row, strict=False)) for row in rows])]
         count = self._prepared.get_statusmsg().rpartition(" ")[2]
         return [b'{"rows":%d}' % int(count if count.isdigit() else 0)]
-
-
-def _changed(node: Any) -> Iterator[tuple[str, str]]:
-    """PostgreSQL manual, EXPLAIN: a node ModifyTable names one table, or several under "Target Tables"."""
-    if isinstance(node, list):
-        for each in node:
-            yield from _changed(each)
-    elif isinstance(node, dict):
-        if node.get("Node Type") == "ModifyTable":
-            for each in (node, *node.get("Target Tables", ())):
-                if "Relation Name" in each and "Schema" in each:
-                    yield each["Schema"], each["Relation Name"]
-        for key in ("Plan", "Plans"):
-            yield from _changed(node.get(key))

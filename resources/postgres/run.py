@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ..common.named_parameters import Numbered
+from ..common.sql_values import result_keys
 from .errors import Cause, cause_of
 
 RUN_BYTES_MAX = 16 * 1024
@@ -36,7 +37,7 @@ class Runs:
         self._sql = _numbering(numbered)
         """Empty if it cannot be sent so."""
         self._prepared: Any = None
-        self._names: tuple[str, ...] = ()
+        self._names: list[str] = []
         self._length = RUN_LENGTH_FIRST
         self._clock_s = clock_s
 
@@ -59,7 +60,7 @@ class Runs:
             if cause_of(error) not in (Cause.SERVER, Cause.CONTENTION):
                 self._sql = ""  # A rule on the table, say, which leaves no rows to return.
             raise
-        self._names = tuple(each.name for each in prepared.get_attributes()[:-1])
+        self._names = result_keys([each.name for each in prepared.get_attributes()[:-1]])
         self._prepared = prepared
 
     async def send(self, values: Sequence[Sequence[Any]]) -> list[list[dict[str, Any]]]:

@@ -12,7 +12,7 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ..common.errors import unusable
 from ..common.settings import PAUSE, SQL, setting
-from ..common.sql_values import parameters_of, result_of
+from ..common.sql_values import parameters_of, result_keys, result_of
 from .guard import GUARD_PREFIX
 from .tables import TABLE_PREFIX
 from .values import check_stored, fit, is_long_number
@@ -116,7 +116,8 @@ class Statement:
                     check_stored(name, value, row[len(columns) :])
             if not columns:
                 return _count(connection, cursor)
-        return result_of([dict(zip(columns, row, strict=False)) for row in rows])
+        keys = result_keys(columns)
+        return result_of([dict(zip(keys, row, strict=False)) for row in rows])
 
 
 def _count(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bytes:

@@ -209,3 +209,35 @@ def test_sqlite_may_round_explicitly(lite):
     lite.effect("INSERT INTO t VALUES (round(:v))", schema="CREATE TABLE t (v INTEGER)")
     lite.send(19.99 * 100)
     assert lite.sql("SELECT v FROM t") == [(1999,)]
+
+
+UPSERT = "INSERT INTO t (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET "
+MERGE = "MERGE INTO t USING (SELECT {} AS v) s ON id = 1 WHEN MATCHED THEN UPDATE SET "
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(
+    ("sql", "other", "state"),
+    [
+        ("INSERT INTO t (v) VALUES (:v), (0), (:v)", "numeric", "failed"),
+        (UPSERT + "v = :v", "numeric", "failed"),
+        (MERGE.format(0) + "v = :v", "numeric", "failed"),
+        (MERGE.format(":v::numeric") + "v = s.v", "int", "failed"),
+        (UPSERT + "v = (:v::numeric) * 10", "int", "succeeded"),
+        (MERGE.format(":v::numeric") + "v = round(s.v, 2)", "int", "succeeded"),
+        (MERGE.format(":v::numeric") + "w = s.v WHEN NOT MATCHED THEN INSERT (v) VALUES (s.v)", "numeric", "succeeded"),
+        (MERGE.format(0) + "w = :v WHEN NOT MATCHED THEN INSERT (v) VALUES (:v)", "numeric", "succeeded"),
+        ("INSERT INTO t VALUES (1, :v) ON CONFLICT (id) DO UPDATE SET w = :v", "numeric(9, 3)", "succeeded"),
+    ],
+)
+def test_rounding_that_the_plan_does_not_show(pg, sql, other, state):
+    if "MERGE" in sql and int(pg.sql("SHOW server_version_num")[0][0]) < 150000:
+        pytest.skip("MERGE needs PostgreSQL 15")
+    pg.effect(sql, schema=f"CREATE TABLE t (id int UNIQUE, v numeric(9, 2), w {other}); INSERT INTO t VALUES (1)")
+    assert pg.states("1.005", "1.250") == f"{state} succeeded"
+
+
+def test_result_columns_with_the_same_name_keep_their_values(db):
+    db.effect(f"{PUT}, 2 AS v, 3 AS v_1, 4 AS v", schema="CREATE TABLE t (v int)")
+    for outcome in (*db.send(1), *db.send(1, 1, 1)):
+        assert json.loads(outcome.result) == {"v_2": 1, "v_3": 2, "v_1": 3, "v": 4}
