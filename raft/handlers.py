@@ -1,4 +1,4 @@
-"""What a handler written by a user gets, and what it may raise (docs/lifecycle.md)."""
+"""The arguments and exceptions of Python handlers (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from .core.token import FencingToken
 
 
 class Retryable(FencepostError):
-    """The effect was definitely not applied this time; another attempt may succeed.
+    """The effect was definitely not applied, and another attempt may succeed.
 
-    A handler raises it for a refused connection, a full queue, HTTP 429 or 503. Never for a timeout
-    after the request went out: then nobody knows, and any other exception says so.
+    Raise it for a refused connection, a full queue, or HTTP 429 or 503. Do not raise it for a timeout after sending:
+    that outcome is unknown, which any ordinary exception reports.
     """
 
     code = "EFFECT_RETRYABLE"
@@ -21,9 +21,9 @@ class Retryable(FencepostError):
 
 
 class Permanent(FencepostError):
-    """The effect was definitely not applied and never will be. The command fails for good.
+    """The effect was definitely not applied and never will be. The command fails without a retry.
 
-    A handler raises it for a request that the other side understood and rejected, HTTP 400 or 422.
+    Raise it when the target rejects the request, as with HTTP 400 or 422.
     """
 
     code = "EFFECT_PERMANENT"
@@ -32,39 +32,39 @@ class Permanent(FencepostError):
 
 @dataclass(frozen=True, slots=True)
 class EffectContext:
-    """Everything about one attempt but its payload."""
+    """A handler's first argument, which describes the current attempt."""
 
     operation_id: str
-    """Send it along as the idempotency key: stable over attempts, leaders and restarts."""
+    """Use it as the idempotency key. It is the same across attempts, leaders and restarts."""
     index: int
-    """The operation's place in the log."""
+    """The operation's log index."""
     entry_term: int
-    """Provenance only. To fence with, use ``token``."""
+    """The term of its log entry. Use ``token`` for fencing."""
     token: FencingToken
-    """The executing leader's. Send it along to whatever can compare it."""
+    """The executing leader's fencing token. Pass it to targets that check tokens."""
     attempt: int
-    """1, 2, 3 … of this operation."""
+    """The attempt number, starting at 1."""
     deadline: float
-    """On ``time.monotonic``'s scale, in seconds. Past it the attempt is given up."""
+    """The ``time.monotonic()`` value at which the attempt times out."""
     log: Any
     """A structlog logger bound to this attempt."""
     effect: str = ""
     lane: str = ""
     holder: str = ""
-    """Who executes, with ``token``: the same token from two of them is DUPLICATE_GENERATION."""
+    """Identifies the executing leader. One token from two holders is a DUPLICATE_GENERATION error."""
     cluster_id: str = ""
-    """Whose token it is: those of two clusters are never compared."""
+    """The cluster that issued the token. Tokens of different clusters are not comparable."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimContext:
-    """What a claim hook gets when a node has become leader, before anything is executed under its token."""
+    """A claim hook's argument. A new leader calls the hook before it executes any effect."""
 
     token: FencingToken
-    """From now on the highest. Whatever bears a lower one must be refused."""
+    """The new leader's token. The target must refuse lower ones from now on."""
     holder: str
     cluster_id: str
     deadline: float
-    """On ``time.monotonic``'s scale, in seconds. Past it the claim is given up, and made again later."""
+    """The ``time.monotonic()`` value at which the claim times out. It is retried later."""
     log: Any
     """A structlog logger bound to this claim."""

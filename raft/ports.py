@@ -1,7 +1,6 @@
-"""The ports: what the inside needs from the outside, as Protocols.
+"""The protocols through which a node uses clocks, disks, the network and resources.
 
-Everything nondeterministic or slow enters through one of these. Each port has one conformance
-suite in ``tests/``, run on the fake and on the real thing.
+Each has one conformance suite in ``tests/``, run against both the fake and the real implementation.
 """
 
 from __future__ import annotations
@@ -16,15 +15,15 @@ from .core.events import Persist
 from .core.messages import Message
 from .core.token import FencingToken
 
-# -- time and chance --------------------------------------------------------------------------------
+# -- time and randomness ----------------------------------------------------------------------------
 
 
 class Clock(Protocol):
     def monotonic_ns(self) -> int:
-        """Nanoseconds that never go backwards. For every interval and deadline."""
+        """Monotonic time, for intervals and deadlines."""
 
     def time_ns(self) -> int:
-        """Wall clock, nanoseconds since the Unix epoch. Only for stamps, never for intervals."""
+        """Time since the Unix epoch, for timestamps only."""
 
 
 class Randomness(Protocol):
@@ -38,10 +37,9 @@ class Randomness(Protocol):
 class LogStore(Protocol):
     """The durable log: entries, hard state and truncations in one ordered stream.
 
-    ``append`` queues a write and returns at once. Writes become durable strictly in order. After
-    the sync that covers write ``n`` the store calls ``on_durable(n)`` **on its own thread**; one
-    call may cover many writes. The first failed write or sync is latched: ``on_failure`` is called
-    once, nothing queued then or later ever completes.
+    ``append`` queues a write and returns. Writes become durable in order: after syncing all writes up to ``n``, the
+    store calls ``on_durable(n)`` **on its own thread**. After a failed write or sync it calls ``on_failure`` once and
+    completes no further writes.
     """
 
     def start(self, on_durable: Callable[[int], None], on_failure: Callable[[StorageError], None]) -> None: ...
@@ -49,44 +47,45 @@ class LogStore(Protocol):
     def append(self, write: Persist) -> None: ...
 
     def read(self, start: int, end: int, bytes_max: int) -> list[Entry]:
-        """Entries from ``start`` on whose payloads together fit ``bytes_max``, none behind ``end``; at least one.
+        """Read entries from ``start`` to at most ``end``: as many as fit ``bytes_max`` of payload, and at least one.
 
-        Only for entries that are durable and known to be committed: those are deleted by compaction alone.
-        Blocks; may be called on any thread, while writes are appended. Raises :class:`NotFound` if ``start``
-        is compacted, :class:`StorageCorrupt` if it is damaged, :class:`StorageError` if it cannot be read.
+        Only for durable, committed entries, which cannot be truncated. Blocking and thread-safe. Raises
+        :class:`NotFound` if ``start`` is compacted, :class:`StorageCorrupt` or :class:`StorageError`.
         """
 
     def close(self) -> None:
-        """Finish what was queued, sync, release. Blocks until the writer has ended."""
+        """Write and sync the queue, then close. Blocks until the writer has stopped."""
 
 
 class SnapshotStore(Protocol):
-    """Snapshots on disk. What is called blocks: in a server it runs on a thread of its own, one call at a
-    time. All of it raises :class:`StorageError`; a failed write or sync is as final as the log's.
+    """Snapshots on disk. Methods block, so a server calls them one at a time on a separate thread.
+
+    All may raise :class:`StorageError`. A failed write or sync is fatal, as for the log.
     """
 
     def newest(self) -> Snapshot | None:
-        """The newest that is whole and durable. Does not block."""
+        """The newest complete, durable snapshot. Does not block."""
 
     def write(self, label: Snapshot, chunks: Iterable[bytes]) -> Snapshot:
-        """Write, checksum and publish a snapshot; the label with size and checksum. Durable when it
-        returns: data sync, rename, directory sync. Older ones may be deleted then, but at least the
-        newest two are kept and can be read: a leader goes on sending the one before (``core.snapshot``)."""
+        """Publish a snapshot durably, and return its label with size and checksum.
+
+        The newest two stay readable, because a leader may still be sending the previous one.
+        """
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
-        """Up to ``length`` bytes of the contents. Raises :class:`NotFound` if it is not kept any more."""
+        """Read up to ``length`` bytes. Raises :class:`NotFound` if the snapshot was deleted."""
 
     def contents(self, snapshot: Snapshot) -> Iterator[bytes]:
-        """All of the contents, in chunks. Raises :class:`StorageCorrupt` before the last of them if the
-        checksum does not match."""
+        """Yield all chunks. Raises :class:`StorageCorrupt` before the last one if the checksum is wrong."""
 
     def store_chunk(self, snapshot: Snapshot, offset: int, data: bytes) -> int:
-        """Store a part of a snapshot that another node sends; how much of it is stored now, bytes.
-        Offset 0 forgets what was under way; another place than the next one changes nothing."""
+        """Store a chunk from another node, and return the number of bytes stored so far.
+
+        Offset 0 restarts the transfer. Any other out-of-order chunk is ignored.
+        """
 
     def finish(self, snapshot: Snapshot) -> bool:
-        """All parts are stored: verify size and checksum and publish it, durable on return. False, and
-        nothing kept, if it is damaged."""
+        """Verify a received snapshot and publish it durably. If it is damaged, discard it and return False."""
 
 
 # -- network ----------------------------------------------------------------------------------------
@@ -94,11 +93,11 @@ class SnapshotStore(Protocol):
 
 class Transport(Protocol):
     def send(self, to: str, message: Message) -> None:
-        """Queue a message for a peer. Never blocks; drops when there is no link or no room."""
+        """Queue a message without blocking. It is dropped if the peer is disconnected or the queue is full."""
 
 
 class PeerHandler(Protocol):
-    """What the node gives the transport, called on the node's loop."""
+    """The transport's callbacks, called on the node's loop."""
 
     def receive(self, source: str, message: Message) -> None: ...
 
@@ -109,9 +108,9 @@ class Wait(IntEnum):
     """How long a submission waits for its answer."""
 
     ACCEPTED = 0
-    """The leader has taken it into its log. Promises nothing: it may still be lost."""
+    """The leader has appended it to its log. It may still be lost."""
     COMMITTED = 1
-    """It is in the log for good and will be executed."""
+    """It is committed and will be executed."""
     DONE = 2
     """It was executed and the outcome is committed."""
 
@@ -125,14 +124,14 @@ class SubmitRequest(NamedTuple):
 
 
 class ProposeRequest(NamedTuple):
-    """``data`` is an entry of the embedder's own state machine, as it stands."""
+    """``data`` is an opaque entry for the application's state machine."""
 
     request_id: int
     data: bytes
 
 
 class AnswerStatus(IntEnum):
-    """What a submitter may hear (docs/lifecycle.md)."""
+    """The outcome of a request (docs/lifecycle.md)."""
 
     DONE = 0
     REFUSED = 1
@@ -145,7 +144,7 @@ class Answer(NamedTuple):
 
     request_id: int
     status: int
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
     term: int
     replayed: bool
     state: str
@@ -154,7 +153,7 @@ class Answer(NamedTuple):
     code: str
     """An error code for every status but DONE, and for DONE of a command that FAILED or is DEAD."""
     detail: str
-    """For NOT_LEADER: the leader's client address as far as known. Else a sentence."""
+    """For NOT_LEADER, the leader's client address if known. Otherwise an error message."""
 
 
 class Connection(Protocol):
@@ -168,7 +167,7 @@ class Connection(Protocol):
 
 
 class RequestHandler(Protocol):
-    """What the node gives the client listener, called on the node's loop, a frame at a time."""
+    """The client listener's callbacks, called on the node's loop once per frame."""
 
     def submit(self, connection: Connection, requests: list[SubmitRequest]) -> None: ...
 
@@ -183,21 +182,20 @@ class RequestHandler(Protocol):
 
 
 class Machine(Protocol):
-    """A state machine behind one entry kind. Deterministic: no I/O, no clock, no chance.
+    """The state machine for one entry kind. It must be deterministic: no I/O, clock or randomness.
 
-    It may have two more abilities: to be restored in two halves (``raft.node.apply.machines.PreparingMachine``), and to
-    give a digest of its state, which nodes then compare (``raft.node.apply.machines.DigestingMachine``).
+    See ``PreparingMachine`` (two-phase restore) and ``DigestingMachine`` (state comparison between nodes) in
+    ``raft.node.apply.machines`` for optional methods.
     """
 
     def apply(self, entry: Entry) -> Any:
         """Apply a committed entry and return its result. Raising stops the node before the entry."""
 
     def snapshot(self) -> Iterable[bytes]:
-        """The state as it is now. What is captured no longer changes; the chunks may be drawn later and
-        on another thread, while the machine goes on."""
+        """Capture the current state. The chunks may be read on another thread while later entries are applied."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the whole state. Raising leaves the old one as it was and stops the node."""
+        """Replace the state. An exception must leave it unchanged, and stops the node."""
 
 
 # -- resources --------------------------------------------------------------------------------------
@@ -207,31 +205,29 @@ class Guarantee(StrEnum):
     """What a resource can enforce (docs/guarantees.md)."""
 
     FENCED = "fenced"
-    """Checks token and operation id atomically with the effect. So a refusal says that no earlier attempt was applied
-    either; where it does not, ``Resource.refusal_tells`` is False."""
+    """Checks the token and operation id atomically with the effect. See also ``Resource.refusal_tells``."""
     KEYED = "keyed"
-    """Dedupes by operation id within a window; does not check the token."""
+    """Deduplicates by operation id within a time window, but does not check the token."""
     NAKED = "naked"
-    """Neither."""
+    """Checks neither the token nor the operation id."""
 
 
 class Attempt(NamedTuple):
-    """One attempt of one operation, as a resource gets it. The token comes with the batch."""
+    """One attempt to execute an operation. The token is passed with the batch."""
 
     operation_id: str
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
-    """The operation's place in the log; the order within its lane."""
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
+    """The operation's log index, which orders it within its lane."""
     entry_term: int
-    """Provenance only; never the token."""
+    """The term of its log entry. Do not use it as a fencing token."""
     effect: str
     lane: str
     payload: bytes
     digest: bytes
     number: int
-    """1, 2, 3 ... of this operation."""
+    """The attempt number, starting at 1."""
     age_ns: int = 0
-    """How long ago, by cluster time, its first attempt began, or the first since it was redriven; 0 where none before
-    this one may have been applied."""
+    """Cluster time since the first attempt (after a redrive, if any); 0 if no earlier attempt can have been applied."""
 
 
 class AttemptStatus(IntEnum):
@@ -243,28 +239,27 @@ class AttemptStatus(IntEnum):
     RETRY = 2
     """Definitely not applied this time; may be retried."""
     NOT_ATTEMPTED = 3
-    """Definitely not applied, through no fault of its own. Spends no attempt."""
+    """Not applied, for a reason unrelated to the command. Does not count as an attempt."""
     UNKNOWN = 4
     """May have been applied."""
     DOUBT = 5
-    """May have been applied, and another attempt would tell no more, or could apply it twice: not to be repeated."""
+    """May have been applied. Not retried, because a retry would not settle it or could apply it twice."""
 
 
 class AttemptOutcome(NamedTuple):
     status: AttemptStatus
     result: bytes
-    """The first result of the operation as the resource holds it (JSON); empty unless SUCCEEDED."""
+    """The operation's original result as JSON; empty unless SUCCEEDED."""
     error: str
-    """Why not, for a person; empty when SUCCEEDED."""
+    """A readable error message; empty when SUCCEEDED."""
     replayed: bool
-    """The resource had already applied this operation and gave its first result. Of FAILED: the first attempt ended so,
-    and no other was applied."""
+    """This is the stored outcome of an earlier attempt. With FAILED, no attempt was applied."""
     pause_ns: int = 0
-    """What the other side asked for before the next attempt (Retry-After), nanoseconds; 0 for nothing."""
+    """The delay that the target requested before a retry (Retry-After), or 0."""
 
 
 class Found(StrEnum):
-    """What a resource says when it is asked whether an operation was applied."""
+    """Whether an operation was applied, according to its resource."""
 
     APPLIED = "applied"
     NOT_APPLIED = "not-applied"
@@ -274,18 +269,18 @@ class Found(StrEnum):
 class Answered(NamedTuple):
     found: Found
     result: bytes = b""
-    """The first result, where it was applied and is known."""
+    """The original result, if applied and known."""
 
 
 class Fence(NamedTuple):
-    """What a resource remembers of the highest token it has accepted."""
+    """The highest token that a resource has accepted, and its holder."""
 
     token: FencingToken
     holder: str
 
 
 class StoredFence(NamedTuple):
-    """The highest token a resource has accepted. Scope: (cluster, resource)."""
+    """A fence with the resource and cluster that it belongs to."""
 
     resource: str
     cluster: str
@@ -294,24 +289,23 @@ class StoredFence(NamedTuple):
 
 
 class Resource(Protocol):
-    """One protected outside thing with its own fence (docs/guarantees.md).
+    """An external system that effects are applied to, with its own fence (docs/guarantees.md).
 
-    Methods run on the effects loop, never on the node's. ``claim`` and ``execute`` raise
-    :class:`StaleLeader`, :class:`DuplicateGeneration`, :class:`WrongCluster` (nothing was applied)
-    or :class:`ResourceUnavailable` (nothing is known). Other exceptions count against the command that causes them
-    (``effects.blame``).
+    Methods run on the effects loop, not the node's. ``claim`` and ``execute`` raise :class:`StaleLeader`,
+    :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
+    for an outage. Other exceptions count against the command that causes them.
 
-    Three members are optional. ``retry_horizon_ns``: how long failures are retried where no attempt limit is set.
-    ``async revoke(token)``: called when the leader of ``token`` is deposed, to cancel what still runs under it.
-    ``no_modes``: two strings, why it is no :class:`ModalResource` and what to do instead.
+    Three members are optional. ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async
+    revoke(token)``: cancels the work of a deposed leader. ``no_modes``: two strings, why it is not a
+    :class:`ModalResource` and what to do instead.
     """
 
     name: str
     effects: frozenset[str]
     batch_limit: int
-    """How many attempts one ``execute`` may carry."""
+    """Maximum attempts per ``execute`` call."""
     concurrency: int
-    """How many ``execute`` calls may run side by side."""
+    """Maximum concurrent ``execute`` calls."""
 
     @property
     def dedupes_by_place(self) -> bool:
@@ -324,21 +318,21 @@ class Resource(Protocol):
 
     @property
     def guarantee(self) -> Guarantee:
-        """What it can enforce as far as it knows now. A resource that is a server may learn of it at ``open`` and
-        ``claim``; it then has a ``guarantee_reason`` as well, which says why it is not more."""
+        """The current guarantee. ``open`` and ``claim`` may change it, and explain a weaker one in the optional
+        attribute ``guarantee_reason``."""
 
     @property
     def kind(self) -> str:
-        """The word in ``kind = "…"`` of a configuration file."""
+        """The value of ``kind`` in the configuration file."""
 
     async def open(self) -> None: ...
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        """Establish ``token`` as the highest. Durable before it returns. The previous mark, if any."""
+        """Durably raise the fence to ``token``, and return the previous fence, if any."""
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        """Execute in order; one outcome an attempt. After an attempt of a lane that did not succeed,
-        later attempts of the same lane in the batch are NOT_ATTEMPTED."""
+        """Execute in order and return one outcome per attempt. If an attempt does not succeed, the later attempts of
+        its lane are NOT_ATTEMPTED."""
 
     async def fence(self) -> Fence | None: ...
 
@@ -347,8 +341,7 @@ class Resource(Protocol):
 
 @runtime_checkable
 class QueryableResource(Resource, Protocol):
-    """A resource that can be asked what has become of an operation, whatever its guarantee. Methods run on the effects
-    loop, like those of :class:`Resource`."""
+    """A resource that can report whether an operation was applied."""
 
     @property
     def absence_is_final(self) -> bool:
@@ -356,16 +349,15 @@ class QueryableResource(Resource, Protocol):
         arrive, and the operation must not be repeated or abandoned on that answer."""
 
     async def query(self, attempt: Attempt) -> Answered:
-        """Whether the operation of ``attempt``, which is its last one, was applied by any attempt. Does nothing but
-        look. What cannot be asked about is UNKNOWN.
+        """Whether any attempt up to ``attempt`` was applied; UNKNOWN if that cannot be determined. Read-only.
 
-        Raises :class:`FenceError` where the fence is not this process's any more, and :class:`ResourceUnavailable`."""
+        Raises :class:`FenceError` if this process has lost the fence, or :class:`ResourceUnavailable`.
+        """
 
 
 @runtime_checkable
 class PrunableResource(Resource, Protocol):
-    """A resource that keeps something of every operation, and need not keep it longer than the cluster does. Methods
-    run on the effects loop, like those of :class:`Resource`."""
+    """A resource that can delete its records of operations that the cluster has forgotten."""
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         """Delete the records of this incarnation's operations below index ``below``, which the cluster has
@@ -408,22 +400,22 @@ class FenceMode(StrEnum):
 
 
 class ModeReport(NamedTuple):
-    """What a resource says of its mode. Times are nanoseconds since the Unix epoch, 0 for never."""
+    """A resource's mode and counters. Times are nanoseconds since the Unix epoch, 0 for never."""
 
     mode: FenceMode
     since_ns: int
-    """When it came into this mode."""
+    """When this mode was set."""
     observed_ns: int
     """When observation began."""
     unfenced: int
-    """Rows, statements or requests that were applied without a token: which of them, the kind says."""
+    """Writes applied without a token: rows, statements or requests, depending on the kind."""
     would_reject: int
-    """Of what was applied, what ``enforce`` would have refused."""
+    """Applied writes that ``enforce`` would have refused."""
     last_unfenced_ns: int
     guarded: list[str]
     """The tables, or their equivalent, that are tracked."""
     unguarded: list[str]
-    """Those that effects write to, and that cannot be."""
+    """Those that effects write to but that cannot be tracked."""
 
 
 OFF = ModeReport(FenceMode.OFF, 0, 0, 0, 0, 0, [], [])
@@ -431,14 +423,14 @@ OFF = ModeReport(FenceMode.OFF, 0, 0, 0, 0, 0, [], [])
 
 @runtime_checkable
 class ModalResource(Protocol):
-    """A resource that can tell a write without a token from its own. Called on the effects loop."""
+    """A resource that can detect writes without a token. Called on the effects loop."""
 
     @property
     def mode_seen(self) -> ModeReport | None:
-        """As it was when this process last looked, from any thread. None where this one has no modes."""
+        """The latest report, or None if modes are unsupported. Readable from any thread."""
 
     async def mode(self) -> ModeReport: ...
 
     async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
-        """One step further. Under the fence: raises what ``execute`` raises, and :class:`ModeRefused` for a step back,
-        one too far, or one to ``enforce`` with a write without a token in the last ``quiet_ns``."""
+        """Advance to the next mode. Raises as ``execute`` does, or :class:`ModeRefused` for going back, skipping a
+        mode, or enforcing within ``quiet_ns`` of a write without a token."""

@@ -37,7 +37,7 @@ def answer(
         return Answered(Found.APPLIED, known.result)
     if known is not None or forgotten == NOTHING_FORGOTTEN:
         return Answered(Found.NOT_APPLIED)
-    # Indexes of two incarnations cannot be compared, and which ones its attempts were made in is not told.
+    # Indexes are comparable only within one incarnation, and that of earlier attempts is unknown.
     is_above = claimed.incarnation == FIRST_INCARNATION and attempt.index > forgotten[1]
     return Answered(Found.NOT_APPLIED) if is_above else UNTOLD
 

@@ -33,7 +33,7 @@ class Record(NamedTuple):
     digest: bytes
     effect: str
     lane: str
-    index: str  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: str  # type: ignore[assignment]  # shadows tuple.index, which is unused
     incarnation: str
     term: str
     holder: str
@@ -77,10 +77,10 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BoundedLedger:
-    """``kept`` is how many operations it holds, at least as many as one batch carries."""
+    """Holds the latest ``kept`` operations, which must cover one batch."""
 
     def __init__(self, resource: str, kept: int, stored: Any = None) -> None:
-        """``stored`` is what :meth:`to_builtins` gave. Raises :class:`msgspec.ValidationError` if it is not."""
+        """``stored`` comes from :meth:`to_builtins`. Raises :class:`msgspec.ValidationError`."""
         self._resource = resource
         self._kept = kept
         self.changed = False
@@ -90,7 +90,7 @@ class BoundedLedger:
         self._known = {each.operation_id: each for each in self._stored.operations}
 
     def to_builtins(self) -> Any:
-        """The ledger as JSON has it; bytes become base64."""
+        """The ledger as JSON values, with bytes in base64."""
         stored = self._stored
         stored.operations = list(self._known.values())
         stored.lanes = {lane: (str(place[0]), str(place[1])) for lane, place in self._lanes.items()}
@@ -161,7 +161,7 @@ class BoundedLedger:
         return {each.operation_id: Known(each.digest, each.result) for each in records if each}
 
     def find(self, attempt: Attempt, claimed: FencingToken) -> Answered:
-        """Whether it was applied, asked by a leader that has claimed ``claimed``, where the fence still stands."""
+        """Whether the operation was applied. The fence must still be at ``claimed``."""
         return answer(attempt, self._known_of([attempt]).get(attempt.operation_id), claimed, self._floor)
 
     def _record(self, token: FencingToken, holder: str, attempt: Attempt, result: bytes, now_ns: int) -> None:
@@ -190,7 +190,7 @@ class BoundedLedger:
         for record in sorted(self._known.values(), key=_place_of)[:surplus]:
             del self._known[record.operation_id]
             self._floor = max(self._floor, _place_of(record))
-        # What the floor says of every operation, a mark below it need not say of a lane.
+        # The floor already covers lane positions at or below it.
         self._lanes = {lane: place for lane, place in self._lanes.items() if place > self._floor}
 
     # -- reading -------------------------------------------------------------------------------------

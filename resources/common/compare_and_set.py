@@ -19,29 +19,27 @@ TRIES_MAX = 10
 
 class Versioned(NamedTuple):
     data: bytes | None
-    """None where there is no document yet."""
+    """None if the document does not exist."""
     version: str
-    """What the store calls this state of it; empty where there is none."""
+    """Empty if the document does not exist."""
 
 
 class Conflict(Exception):
-    """The document was not at the version that was to be replaced. Nothing was written."""
+    """The version did not match. Nothing was written."""
 
 
 class AnswerLost(Exception):
-    """The replacement was sent, and may have been made."""
+    """The write was sent and may have been applied."""
 
 
 class Document(Protocol):
-    """Raise :class:`ResourceUnavailable` and :class:`ConfigurationError` for what is about the store itself."""
+    """Store failures raise :class:`ResourceUnavailable` or :class:`ConfigurationError`."""
 
     async def read(self) -> Versioned: ...
 
     async def replace(self, data: bytes, before: str) -> str:
-        """Replace version ``before``, or make the document where it is empty. The new version.
-
-        Raises :class:`Conflict`, :class:`AnswerLost`.
-        """
+        """Replace version ``before``, or create the document if that is empty, and return the new version. Raises
+        :class:`Conflict` or :class:`AnswerLost`."""
 
 
 class CompareAndSet:
@@ -58,12 +56,10 @@ class CompareAndSet:
     async def change(self, decide: Callable[[bytes | None], tuple[bytes | None, T]], what: str) -> T:
         """``decide`` maps the current document to the new one (None to write nothing) and the result.
 
-        ``decide`` is called again for each state of the document that it meets, so it checks the fence, then
-        dedupes, then applies, and leaves no trace of its own. No two documents that it makes may be equal.
-
-        Raises what ``decide`` raises about the document as it is, and :class:`ResourceUnavailable`.
+        It may be called repeatedly, so it must have no side effects, and must never produce the same document twice.
+        Raises its errors about the current document, or :class:`ResourceUnavailable`.
         """
-        # What this process wrote last is probably still there. Only for writing, which would tell if it were not.
+        # Try the cached version first. Only a conditional write can confirm it; any other outcome needs a read.
         found, fresh = self._last, False
         self._last = None
         lost = ""

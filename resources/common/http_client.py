@@ -1,4 +1,4 @@
-"""The HTTP client of the resources that need one, and what its errors say about a request."""
+"""An HTTP client whose errors say whether the request may have been sent."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _HEADER_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 
 
 class NotSent(Exception):
-    """The request certainly did not reach the other side."""
+    """The request certainly did not reach the server."""
 
 
 class InvalidRequest(NotSent):
@@ -33,7 +33,7 @@ class InvalidRequest(NotSent):
 
 
 class NoAnswer(Exception):
-    """The request was sent, or a part of it, and no whole answer came."""
+    """The request was at least partly sent, and no complete response arrived."""
 
 
 def charset_of(content_type: str) -> str:
@@ -81,10 +81,10 @@ class HttpClient:
         self._transport: httpx.AsyncHTTPTransport | None = None
 
     def open(self) -> None:
-        """Raises :class:`ConfigurationError` where the library is missing."""
+        """Raises :class:`ConfigurationError` if httpx is not installed."""
         httpx = library(self._name, self._kind, "httpx")
         self._transport = self._transport or httpx.AsyncHTTPTransport(
-            # Reading the system's authorities takes its time, and without TLS nobody asks for them.
+            # Loading the CA certificates is slow, so skip it without TLS.
             verify=ssl.create_default_context() if self._tls else False,
             trust_env=False,
             limits=httpx.Limits(max_connections=self._connections, max_keepalive_connections=self._connections),
@@ -111,7 +111,7 @@ class HttpClient:
         timeout = httpx.Timeout(self._answer_s, connect=self._connect_s)
         request.extensions = {"timeout": timeout.as_dict(), "trace": progress.trace}
         try:
-            # The library bounds each wait; this bounds all of them, so that a slow drip is no answer.
+            # httpx limits each read; this limits the whole request.
             async with asyncio.timeout(self._connect_s + self._answer_s):
                 response = await self._transport.handle_async_request(request)
                 try:

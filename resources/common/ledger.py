@@ -16,22 +16,22 @@ _log = get_logger(__name__)
 
 
 class ClaimRecord(NamedTuple):
-    """One rise of the fence. Everything accepted later bears this token or a higher one."""
+    """A claim that raised the fence. Later operations have at least this token."""
 
     sequence: int
     resource: str
     token: FencingToken
     holder: str
     accepted_before: int
-    """The last place in the order of acceptance when the fence rose; 0 if nothing was accepted yet."""
+    """The sequence number of the last operation before the claim, or 0."""
     claimed_ns: int
 
 
 class AcceptedOperation(NamedTuple):
-    """One effect that was applied, in the order of acceptance."""
+    """An applied operation."""
 
     accepted: int
-    """The place in the order of acceptance: rising, over all resources of one ledger."""
+    """A sequence number that increases across all resources of a ledger."""
     resource: str
     operation_id: str
     effect: str
@@ -71,16 +71,15 @@ class Ledger(NamedTuple):
 
 
 def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: FencingToken, holder: str) -> bool:
-    """Whether ``token`` raises the fence (True) or stands at it (False).
+    """True if ``token`` raises the fence, False if it equals it.
 
-    Raises :class:`WrongCluster`, then :class:`StaleLeader` or :class:`DuplicateGeneration`: in that
-    order, and all before dedupe, because a stale leader that asks about a finished operation must
-    hear that it is stale.
+    Raises :class:`WrongCluster`, :class:`StaleLeader` or :class:`DuplicateGeneration`. Call it before deduplicating, so
+    that a deposed leader is refused even for a finished operation.
     """
     if stored is None:
         return True
     if stored.cluster != cluster:
-        # Never a comparison: terms of two clusters have nothing to do with each other.
+        # Terms of different clusters are not comparable.
         raise WrongCluster(
             f"resource {resource!r} belongs to cluster {stored.cluster!r}, and this node to {cluster!r}",
             next_step="give this cluster a ledger or a resource name of its own; "
@@ -104,11 +103,7 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
 
 
 def check_kept(resource: str, stored: StoredFence | None, claimed: FencingToken | None) -> None:
-    """Check that the resource still has the token that this process ``claimed``.
-
-    Raises :class:`ResourceUnavailable` where it does not: it was restored to an earlier state, or made anew, and
-    must be claimed again before it is used.
-    """
+    """Raise :class:`ResourceUnavailable` if a restored or recreated resource has lost the ``claimed`` token."""
     if claimed is None or (stored is not None and stored.token >= claimed):
         return
     remembers = "no token at all" if stored is None else f"token {stored.token}"

@@ -5,7 +5,7 @@ from ...raft.ports import FenceMode, ModeReport
 
 
 def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, now_ns: int) -> bool:
-    """Whether there is anything to do. Raises :class:`ModeRefused`. To be called inside the atomic step."""
+    """Whether the mode must change. Call it inside the atomic step. Raises :class:`ModeRefused`."""
     if wanted is found.mode:
         return False
     if wanted.rank < found.mode.rank:

@@ -14,7 +14,7 @@ BEHIND = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
 class Known(NamedTuple):
-    """What the ledger holds of an operation that it has applied."""
+    """The ledger's record of an applied operation."""
 
     digest: bytes
     result: bytes

@@ -12,25 +12,24 @@ from typing import NamedTuple
 class Row(NamedTuple):
     accepted: int
     ours: bool
-    """Whether it was accepted from this resource under the same incarnation. Those of an earlier one stay: a restored
-    cluster may not remember what it had done, and counts its indexes anew."""
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    """Whether it belongs to this resource and incarnation. Earlier incarnations' rows stay, because a restored cluster
+    may repeat their operations and reuses their indexes."""
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
 
 
 class Sifted(NamedTuple):
     gone: list[int]
-    """``accepted`` of what is to be deleted."""
+    """The sequence numbers to delete."""
     begin: int
-    """Up to here nothing is left to look at."""
+    """The next pass starts after this sequence number."""
     more: bool
     """Whether another pass may find more."""
 
 
 def sift(rows: Sequence[Row], *, below: int, newest: int, begin: int, limit: int) -> Sifted:
-    """Choose among ``rows``, the first ``limit`` rows after ``begin`` in order of acceptance.
+    """Choose among ``rows``, the first ``limit`` rows after ``begin``.
 
-    ``below``: the index from which on the cluster remembers operations. ``newest`` is the last that was accepted; it
-    stays, because the next one and each claim count on from it.
+    The cluster has forgotten indexes under ``below``. Row ``newest`` stays, because numbering continues from it.
     """
     gone = [row.accepted for row in rows if row.ours and row.index < below and row.accepted < newest]
     going = set(gone)

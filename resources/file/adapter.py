@@ -1,7 +1,6 @@
-"""A folder of files as a resource: fence, dedupe and effects are committed by one rename, ``fenced``.
+"""A folder as a ``fenced`` resource: one rename commits the fence, the operation records and the effects.
 
-All nodes must reach the same folder on one file system that keeps the rules of POSIX: on one machine, or shared
-by a cluster file system. NFS does not keep them.
+All nodes must share the folder on a POSIX-compliant file system, which excludes NFS.
 """
 
 from __future__ import annotations
@@ -68,10 +67,7 @@ class FileResource(BoundedAdapter):
         self._thread = ResourceThread(name)
 
     async def open(self) -> None:
-        """Make the folders that are missing, read the state.
-
-        Raises :class:`ResourceUnavailable`, or :class:`ConfigurationError` for a state of another version.
-        """
+        """Create missing folders and check that the state file is readable."""
         self._thread.start()
         await self._call(self._store.open)
         await self._call(self._store.load)

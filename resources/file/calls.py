@@ -1,4 +1,4 @@
-"""What a file resource asks of the operating system, one call a method, so that tests can stop it between any two."""
+"""The system calls of a file resource, as methods so that tests can interrupt it between any two."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Calls:
         os.unlink(path)
 
     def rename(self, old: str, new: str, at: int | None = None) -> None:
-        """``at`` is where ``new`` is; ``old`` is relative to nothing."""
+        """Only ``new`` is relative to ``at``."""
         os.rename(old, new, dst_dir_fd=at)
 
     def list(self, path: str) -> list[str]:
@@ -34,7 +34,7 @@ class Calls:
             return file.read()
 
     def write(self, path: str, data: bytes) -> None:
-        """Make or replace a file of our own, and sync it."""
+        """Create or replace an internal file, and sync it."""
         with open(path, "wb", buffering=0) as file:
             _write_all(file.fileno(), data, 0)
             fsync(file.fileno())
@@ -47,7 +47,7 @@ class Calls:
             os.close(descriptor)
 
     def write_at(self, name: str, offset: int, data: bytes, at: int) -> None:
-        """Put ``data`` at ``offset`` of a file, made if need be, and sync it. Raises OSError where it is too short."""
+        """Write and sync, creating the file if necessary. Raises OSError if it is shorter than ``offset``."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(name, flags, 0o666, dir_fd=at)
         try:
@@ -67,7 +67,7 @@ class Calls:
             os.close(descriptor)
 
     def open_folder(self, path: str, at: int | None = None) -> int:
-        """Follows no link."""
+        """Does not follow a symbolic link."""
         return os.open(path, DIRECTORY, dir_fd=at)
 
     def sync(self, descriptor: int) -> None:

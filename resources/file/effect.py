@@ -1,4 +1,4 @@
-"""The effects of a file resource: which files a command writes or extends, with what, and where it must not."""
+"""Plans the writes of a file resource and keeps them inside its folder."""
 
 from __future__ import annotations
 
@@ -26,11 +26,8 @@ OPERATIONS = ("write", "append")
 
 @dataclass(frozen=True, slots=True)
 class FileEffect:
-    """One effect: steps done together, each ``("write" | "append", path, content)``. Path and content may hold
-    names of the payload in braces; without content it is the payload.
-
-    ``write`` makes or replaces a whole file. ``append`` adds one line to a file that nobody else writes.
-    """
+    """Steps that are applied atomically. ``write`` creates or replaces a file. ``append`` adds a line to a file that no
+    other program writes."""
 
     steps: Sequence[Sequence[str]] = setting(
         "steps",
@@ -70,7 +67,7 @@ class Step:
 
 
 def checked_path(path: str) -> str:
-    """``path`` if it stays inside the folder by its own words. Raises :class:`NotBindable`."""
+    """Return ``path`` if it is lexically inside the folder. Raises :class:`NotBindable`."""
     parts = path.split("/")
     if not all(parts) or "." in parts or ".." in parts or "\0" in path or STATE_FOLDER in parts:
         raise NotBindable(f"{path!r} is not a path inside the folder")
@@ -80,9 +77,9 @@ def checked_path(path: str) -> str:
 
 
 def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[int, str] | None:
-    """A descriptor of the folder that ``path`` is in, and its last name; None where the folder is not there yet.
+    """Open the parent folder of ``path``. Returns its descriptor and the file name, or None if it is missing.
 
-    Goes down name by name and follows no link, so nothing outside of ``root`` is ever opened. Raises OSError.
+    Symbolic links are not followed, so nothing outside ``root`` is opened. Raises OSError.
     """
     *folders, name = path.split("/")
     descriptor = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -121,28 +118,25 @@ def make_folder(calls: Calls, folder: str, at: int) -> None:
 
 
 class Waits(Exception):
-    """The command cannot be executed yet, through no fault of its own."""
+    """The command must wait, for a reason that is not its fault."""
 
 
 @dataclass(slots=True)
 class Plan:
-    """What one batch will do to the files: nothing is touched before it is committed."""
+    """The writes of one batch. No file changes before the commit."""
 
     calls: Calls
     root: str
     device: int
     lines: dict[str, int]
-    """The files that are appended to, and how long each is with what is planned."""
+    """The length of each appended file, including planned appends."""
     writes: dict[str, bytes] = field(default_factory=dict)
     appends: dict[str, tuple[int, bytes]] = field(default_factory=dict)
-    """By path: the offset, and what goes there."""
+    """The offset and data for each path."""
     folders: set[str] = field(default_factory=set)
 
     def add(self, steps: Sequence[Step], attempt: Attempt) -> list[dict[str, Any]]:
-        """Plan all steps of one attempt, or none. Returns a result a step.
-
-        Raises :class:`NotBindable` or :class:`Waits`.
-        """
+        """Plan all steps or none, and return their results. Raises :class:`NotBindable` or :class:`Waits`."""
         values = Values(attempt)
         ahead = Plan(self.calls, self.root, self.device, dict(self.lines), dict(self.writes), dict(self.appends))
         ahead.folders = set(self.folders)
@@ -173,7 +167,7 @@ class Plan:
         return {"path": path, "offset": offset + len(before)}
 
     def _look(self, path: str) -> int | None:
-        """The size of the file as it is; None if there is none. Raises :class:`NotBindable` where no file can be."""
+        """The file's current size, or None if it is missing. Raises :class:`NotBindable` for an unusable path."""
         try:
             found = open_parent(self.calls, self.root, path, create=False)
             if found is None:

@@ -1,4 +1,4 @@
-"""The state file of a file resource: its ledger, what it still has to do, and how it is written."""
+"""The state file of a file resource: its ledger and pending writes."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ FORMAT = 1
 
 
 class Move(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A file that lies ready under ``staged`` and belongs at ``path``."""
+    """A staged file to be renamed to ``path``."""
 
     path: str
     staged: str
 
 
 class Extension(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What belongs at ``offset`` of the file at ``path``."""
+    """Data to be written at ``offset``."""
 
     path: str
     offset: int
@@ -30,7 +30,7 @@ class Extension(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class _Stored(msgspec.Struct, forbid_unknown_fields=True):
     format: int
     revision: str
-    """Never the same twice."""
+    """Unique for each commit."""
     ledger: Any
     lines: dict[str, int]
     moves: list[Move] = []
@@ -39,7 +39,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 class State:
     def __init__(self, resource: str, kept: int, data: bytes | None) -> None:
-        """``data`` as :meth:`encode` gave it; None where there is no state yet. Raises :class:`ConfigurationError`."""
+        """``data`` comes from :meth:`encode`, or is None for a new resource. Raises :class:`ConfigurationError`."""
         try:
             stored = None if data is None else msgspec.json.decode(data, type=_Stored)
             if stored is not None and stored.format != FORMAT:

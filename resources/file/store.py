@@ -30,7 +30,7 @@ TRIES_MAX = 8
 
 
 class Epoch(NamedTuple):
-    """The name of a leader's folder, read."""
+    """The parsed name of a leader's folder."""
 
     token: FencingToken
     cluster: str
@@ -48,7 +48,7 @@ class Epoch(NamedTuple):
 
     @staticmethod
     def of(name: str) -> Epoch | None:
-        """None for what is no epoch."""
+        """None if the name is not that of an epoch."""
         words = [unquote(word) for word in name.split("~")]
         if len(words) != 4 or not (words[0].isdecimal() and words[1].isdecimal()):
             return None
@@ -56,11 +56,11 @@ class Epoch(NamedTuple):
 
 
 class Revoked(Exception):
-    """The epoch is gone: a newer leader took it away, or somebody cleaned up."""
+    """The epoch was removed, by a newer leader or by hand."""
 
 
 class FileStore:
-    """Blocks: called on one thread at a time. ``kept`` is how many operations the ledger holds."""
+    """Blocking and not thread-safe. The ledger holds ``kept`` operations."""
 
     def __init__(self, resource: str, root: str, cluster: str, kept: int, calls: Calls) -> None:
         self._resource = resource
@@ -77,7 +77,7 @@ class FileStore:
         return os.path.join(self._base, *parts)
 
     def open(self) -> None:
-        """Make the folders that are missing, durably. Raises OSError."""
+        """Create missing folders durably. Raises OSError."""
         missing = []
         for folder in (self._at("epochs"), self._at("staged"), self._at("trash")):
             while not os.path.isdir(folder):
@@ -156,7 +156,7 @@ class FileStore:
         ready = self._at("epochs", epoch.name, "state")
         try:
             self._calls.write(ready, state.encode(revision))
-            # The one step: fence, dedupe and what is to be done to the files, or nothing of it.
+            # The commit point for the fence, the records and the planned writes.
             self._calls.rename(ready, self._at("state"))
         except FileNotFoundError as error:
             raise Revoked from error
@@ -165,11 +165,11 @@ class FileStore:
         """Put committed files in place. Safe to repeat, even for a deposed leader: a staged file moves only once,
         and every writer puts the same bytes at an offset."""
         try:
-            # First the commit itself: whoever made it may not have come so far.
+            # Sync the commit first: its writer may have crashed before doing so.
             self._calls.sync_folder(self._base)
             for move in state.moves:
                 with self._parent(move.path) as (folder, name):
-                    # Where it is not staged any more it was moved, perhaps by somebody who did not sync the folder.
+                    # A missing file was already moved, but its folder may not have been synced.
                     with contextlib.suppress(FileNotFoundError):
                         self._calls.rename(self._at("staged", move.staged), name, folder)
                     self._calls.sync(folder)
@@ -223,7 +223,7 @@ class FileStore:
                 lower.append(name)
         for name in lower:
             self._remove(name)
-        # Also what others took away and did not come to bury. All this before the state is read.
+        # Finish other leaders' interrupted removals before reading the state.
         for name in self._calls.list(self._at("trash")):
             self._bury(self._at("trash", name))
         self._entered = mine
@@ -242,8 +242,8 @@ class FileStore:
             self._bury(grave)
 
     def _bury(self, grave: str) -> None:
-        # A system call that had already found its way into the folder may still make a file, or take one out:
-        # only a folder that was removed is dead. Until then it is emptied again.
+        # A system call that has already resolved the folder can still create or move a file in it,
+        # so empty it repeatedly until rmdir succeeds.
         while True:
             try:
                 for name in self._calls.list(grave):

@@ -1,8 +1,7 @@
-"""An HTTP API as a resource that recognises an Idempotency-Key: ``keyed``.
+"""An HTTP API as a ``keyed`` resource. The Idempotency-Key is the operation id.
 
-The key is the operation id, as in draft-ietf-httpapi-idempotency-key-header. The API compares no token, so a stale
-leader is not refused there. It is harmless as long as the API keeps its keys: after the horizon nothing is sent
-again that may have been sent before.
+The API checks no token, so a deposed leader's request is harmless only while the API remembers the key. Nothing that
+may have been applied is resent after the horizon.
 """
 
 from __future__ import annotations
@@ -45,14 +44,9 @@ _HOUR_NS = 3_600_000_000_000
 
 
 class HttpResource(LocalFenceAdapter):
-    """A resource of kind ``http`` (``raft.ports.Resource``).
+    """A resource of kind ``http``. :class:`.settings.Settings` describes the arguments.
 
-    ``url`` is what every path is added to. ``authorization`` is the whole value of that header. ``horizon_ns`` must
-    be shorter than the time for which the API keeps its keys. ``stored_errors`` equal answers of 5xx are taken for
-    one that the API keeps; with 0, only one that it marks as replayed. ``conflict`` is what 409 means.
-
-    Claims are remembered in this process only, unless ``url`` leads through a fencepost proxy
-    (``proxied``): then they are made there, durably, and what it can enforce is known once it was claimed.
+    Claims are kept in this process, or with ``proxied`` durably at the proxy, which then determines the guarantee.
     """
 
     kind = "http"
@@ -121,7 +115,7 @@ class HttpResource(LocalFenceAdapter):
     # -- the port ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connects to nothing. Raises :class:`ConfigurationError` where the library is missing."""
+        """Connections are made on demand. Raises :class:`ConfigurationError` if httpx is not installed."""
         self._client.open()
 
     async def close(self) -> None:
@@ -139,7 +133,7 @@ class HttpResource(LocalFenceAdapter):
 
     @property
     def mode_seen(self) -> ModeReport | None:
-        """The proxy's. None for an API that has none in front."""
+        """The proxy's mode, or None without a proxy."""
         return None if self._proxy is None else self._proxy.seen
 
     async def mode(self) -> ModeReport:
@@ -173,7 +167,7 @@ class HttpResource(LocalFenceAdapter):
             **self._authorization,
             self._key_header: key,
             "Content-Type": template.content_type,
-            # For an API that does compare: it may refuse what is lower than the highest it has seen.
+            # For APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
         try:
@@ -181,7 +175,7 @@ class HttpResource(LocalFenceAdapter):
         except InvalidRequest as error:
             return failed(error)
         except NotSent as error:
-            # Of the endpoint and not of this command: the others are not to find it out one by one.
+            # An outage affects all commands, so it must not cost each of them an attempt.
             raise unavailable(
                 self.name, f"{origin(self._url)} cannot be reached: {error}", "none needed: it is retried"
             ) from error

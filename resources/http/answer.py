@@ -1,4 +1,4 @@
-"""What the answer of an API says about an attempt."""
+"""Maps HTTP responses to attempt outcomes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
 
 REMEMBERED = 10_000
 AWAY = frozenset({502, 503, 504})
-"""What a gateway says for a server that is not there: it says nothing about what is stored under a key."""
+"""Gateway errors, which say nothing about the response stored under a key."""
 REPLAYED_HEADERS = ("Idempotent-Replayed", "Idempotency-Replayed")
 CONFLICTS = ("in-progress", "retry", "failed", "succeeded")
 """What 409 can mean: the same key is being processed, not applied this time, refused for good, or applied earlier."""
@@ -28,7 +28,7 @@ CONFLICTS = ("in-progress", "retry", "failed", "succeeded")
 def outcome_of(
     reply: Reply, body_bytes_max: int, now_ns: int, secrets: Secrets, conflict: str = "in-progress"
 ) -> AttemptOutcome:
-    """The outcome of one attempt, by the status of its answer. A 5xx is no failure: it may have been applied."""
+    """The outcome for a response. A 5xx is unknown, because the request may have been applied."""
     status, replayed = reply.status, is_replay(reply.headers)
     meaning = conflict if status == 409 else ""
     if 200 <= status < 300 or meaning == "succeeded":
@@ -40,7 +40,7 @@ def outcome_of(
     if is_busy(reply) or (meaning == "retry" and not replayed):
         return AttemptOutcome(AttemptStatus.RETRY, b"", why, False, pause_ns)
     if status in (401, 407):
-        # It is about us, and the same for every command: who corrects it finds the commands waiting.
+        # This affects every command, so they wait until the credentials are corrected.
         return waits(f"the credentials are refused: {why}")
     if meaning == "in-progress":
         why = f"under way under the same key (set conflict if this API means something else): {why}"
@@ -66,7 +66,7 @@ def is_replay(headers: Mapping[str, str]) -> bool:
 
 
 def _result(reply: Reply, body_bytes_max: int) -> bytes:
-    """Status and body as JSON. The effect is done: a body that cannot be kept does not undo it."""
+    """Status and body as JSON. An oversized body is dropped, since the effect has succeeded anyway."""
     body = _inflated(reply, body_bytes_max)
     text = _text(reply, body)
     if text is None:
@@ -110,7 +110,7 @@ def _text(reply: Reply, body: bytes) -> str | None:
 
 
 class StoredErrors:
-    """Recognises an error that the API keeps under a key, and would answer for ever."""
+    """Recognises an error that the API has stored under a key and would return for every retry."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit

@@ -19,8 +19,7 @@ KEY_CHARACTERS_MAX = 255
 
 @dataclass(frozen=True, slots=True)
 class HttpEffect:
-    """One effect: a request. ``path``, ``body`` and ``query`` may hold names of the payload in braces; without
-    ``body`` it is the payload. ``query`` is a path that says with GET whether an operation was applied."""
+    """One request. ``path``, ``body`` and ``query`` are templates."""
 
     path: str = setting("path", TEXT, "added to the resource's url; {names} are fields of the payload")
     method: str = setting("method", choice(*METHODS), "the request's method", default="POST")

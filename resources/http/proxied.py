@@ -15,7 +15,7 @@ from ..common.http_secrets import origin
 from ..common.outcomes import doubt, failed, unknown
 
 PROXY_HEADER = "X-Fencepost-Proxy"
-"""On every answer that is the proxy's own, and on none of the API's."""
+"""Marks the proxy's own responses, as opposed to the API's."""
 
 _FENCE_ERRORS: dict[str, type[FenceError]] = {
     error.code: error for error in (StaleLeader, DuplicateGeneration, WrongCluster)
@@ -36,7 +36,7 @@ def fence_headers(cluster_id: str, token: FencingToken, holder: str) -> dict[str
 
 
 class ProxyLink:
-    """The proxy's own side: claims, and what its refusals mean."""
+    """Claims the fence at the proxy and interprets its refusals."""
 
     def __init__(self, name: str, url: str, client: HttpClient) -> None:
         self._name = name
@@ -65,7 +65,7 @@ class ProxyLink:
         return Fence(FencingToken(int(incarnation), int(term)), str(said.get("previous_holder", "")))
 
     async def mode(self, headers: Mapping[str, str]) -> ModeReport:
-        """What the proxy counts. Raises :class:`ResourceUnavailable`."""
+        """The proxy's mode and counters. Raises :class:`ResourceUnavailable`."""
         await self._request("GET", "status", headers, expected="would_reject")
         return self.seen
 
@@ -95,9 +95,9 @@ class ProxyLink:
             )
 
     def outcome(self, reply: Reply) -> AttemptOutcome | None:
-        """What the proxy itself said of an attempt; None for an answer of the API.
+        """The outcome for one of the proxy's own responses; None for the API's.
 
-        Raises :class:`FenceError`, or :class:`ResourceUnavailable` where the proxy does not reach the API.
+        Raises :class:`FenceError`, or :class:`ResourceUnavailable` if the proxy cannot reach the API.
         """
         code = reply.headers.get(PROXY_HEADER, "")
         if not code:
@@ -116,7 +116,7 @@ class ProxyLink:
 
 
 def _report(said: Mapping[str, Any]) -> ModeReport:
-    """Everything that reaches the API through the proxy is looked at, so there is not a list of it."""
+    """``guarded`` stays empty, because the proxy checks every request."""
     names = ("observed_ns", "unfenced", "would_reject", "last_unfenced_ns")
     counts = {name: said[name] for name in names if isinstance(said.get(name), int)}
     return OFF._replace(mode=FenceMode(said.get("mode", FenceMode.OFF)), **counts)

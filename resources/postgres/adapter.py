@@ -1,8 +1,7 @@
-"""A PostgreSQL database as a fenced resource: fence, dedupe and effect in one transaction.
+"""A PostgreSQL database as a ``fenced`` resource.
 
-What it promises: each operation takes effect exactly once, as long as the database keeps its fence, whatever
-leaders die or sleep. The order within one transaction is cluster, fence, dedupe, lane, effect. An old and a
-new leader meet at the row lock of the fence, and whoever comes second sees what the first one left.
+One transaction checks the cluster, token, operation id and lane order, then executes the effect. The lock on the fence
+row serialises old and new leaders.
 """
 
 from __future__ import annotations
@@ -44,12 +43,7 @@ RELEASE_TIMEOUT_S = 600
 
 
 class PostgresResource(LedgerAdapter):
-    """A resource of kind ``postgres`` (``raft.ports.Resource``).
-
-    ``url`` is ``postgresql://user:password@host:port/database``. ``schema`` is SQL run at every connection, so it
-    must be idempotent. With ``dedupe = ordered-lane`` each lane keeps its latest ``lane_results`` operations.
-    ``time_ns`` is the wall clock for stamps; tests pass their own.
-    """
+    """A resource of kind ``postgres``. :class:`.settings.Settings` describes the arguments."""
 
     kind = "postgres"
 
@@ -92,10 +86,9 @@ class PostgresResource(LedgerAdapter):
     # -- the port ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connect, make the tables, run the schema, let the server check every statement.
+        """Connect, create the ledger, execute the schema and check every statement.
 
-        Raises :class:`ConfigurationError` (a statement or the schema is wrong, the password, the database) or
-        :class:`ResourceUnavailable` (out of reach, starting, a standby).
+        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`.
         """
         async with self._lock:
             await self._describe(strictly=True)
@@ -247,7 +240,7 @@ class PostgresResource(LedgerAdapter):
         """The fence, locked until the transaction ends, and the sequence number of the newest operation."""
         row = await connection.fetchrow(tables.LOCK_FENCE, self.name)
         if row is None:
-            # No row to lock yet: two leaders that come for the first time must still meet.
+            # There is no row to lock yet, so an advisory lock serialises the first claims.
             await connection.execute(tables.LOCK_FIRST_FENCE, self.name)
             row = await connection.fetchrow(tables.LOCK_FENCE, self.name)
         return fence_in(self.name, row)

@@ -31,7 +31,7 @@ from .tables import BEGIN, HAS_TABLES, LANE_INDEX, READ_FORMAT, SCHEMA, SCHEMA_L
 _log = get_logger(__name__)
 
 ANSWER_MARGIN_S = 2.0
-"""How much longer than the server's own bound this side waits for an answer: then the server is gone or frozen."""
+"""Added to the server's timeout. A server that has not responded by then is down or frozen."""
 
 _READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
     FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
@@ -42,11 +42,7 @@ COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
 
 @dataclass(frozen=True, slots=True)
 class PostgresBounds:
-    """How long anything may take, in nanoseconds.
-
-    A frozen holder of the fence is ended by the server after ``idle_ns``, or after ``statement_ns`` and then
-    ``idle_ns`` if it was frozen while a statement ran; so long, at most, does its successor wait.
-    """
+    """Timeouts in nanoseconds. A frozen leader blocks its successor for at most ``statement_ns + idle_ns``."""
 
     connect_ns: int = 3_000_000_000
     statement_ns: int = 10_000_000_000
@@ -128,11 +124,7 @@ class PostgresConnection:
     # -- opening -----------------------------------------------------------------------------------
 
     async def open(self) -> Session:
-        """The connection, made if there is none.
-
-        Raises :class:`ConfigurationError` for what an operator has to put right, and
-        :class:`ResourceUnavailable` for what may be gone the next time.
-        """
+        """Connect if necessary. Raises :class:`ConfigurationError`, or :class:`ResourceUnavailable` if transient."""
         if self._session is not None and not self._session.driver.is_closed():
             return self._session
         self.drop()
@@ -179,9 +171,9 @@ class PostgresConnection:
             "statement_timeout": bounds.statement_ns // 1_000_000,
             "lock_timeout": bounds.lock_ns // 1_000_000,
             "idle_in_transaction_session_timeout": bounds.idle_ns // 1_000_000,
-            # A peer that takes nothing in: a result too large for the socket must not hold the fence either.
+            # Releases the fence if this process stops reading a large result.
             "tcp_user_timeout": (bounds.statement_ns + bounds.idle_ns) // 1_000_000,
-            # A whole machine that stands still in the middle of a request, of which the server awaits the rest.
+            # Releases the fence if this machine freezes in the middle of a request.
             "tcp_keepalives_idle": max(1, bounds.idle_ns // 1_000_000_000),
             "tcp_keepalives_interval": 1,
             "tcp_keepalives_count": 3,
@@ -191,9 +183,9 @@ class PostgresConnection:
             **overrides,
         }
         if connection.get_server_version() >= (14,):
-            # So that a statement of ours ends soon after we have hung up.
+            # Ends a running statement soon after a disconnect.
             settings["client_connection_check_interval"] = 1000
-        # remote_apply is more than `on` and stays; everything less is raised: durable before it answers.
+        # Commits must be durable, so synchronous_commit is raised to on, unless it is the stronger remote_apply.
         statements = [f"SET LOCAL {name} = {value}" for name, value in settings.items()]
         statements.append(
             "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') "
@@ -275,7 +267,7 @@ class PostgresConnection:
         """
         asyncpg = self._asyncpg
         connection = await self.open()
-        # InternalClientError: the library's own state, when the server hangs up between two of its steps.
+        # asyncpg raises InternalClientError if the server disconnects between two protocol steps.
         broken = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError)
         committing = False
         try:
@@ -302,7 +294,7 @@ class PostgresConnection:
             raise
 
     async def _abandon(self, connection: Any) -> None:
-        """Roll back; a connection on which not even that works is dropped."""
+        """Roll back, and drop the connection if that fails."""
         try:
             await connection.execute("ROLLBACK")
         except BaseException:

@@ -31,10 +31,7 @@ class PostgresEffect:
 
 
 class Statement:
-    """An effect's statement, and what the server makes of it on one connection.
-
-    Raises :class:`ConfigurationError` where it can be seen without a server that it will never do.
-    """
+    """An effect's statement, prepared on one connection. Raises :class:`ConfigurationError` for unusable SQL."""
 
     def __init__(self, resource: str, effect: str, sql: str) -> None:
         self.resource = resource

@@ -1,7 +1,4 @@
-"""What an error of PostgreSQL says about the attempt, the transaction and the server.
-
-By SQLSTATE, PostgreSQL manual, appendix A. The text of an error is translated and reworded; its code is not.
-"""
+"""Classifies PostgreSQL errors by SQLSTATE (manual, appendix A), since messages vary by language and version."""
 
 from __future__ import annotations
 
@@ -15,13 +12,13 @@ class Cause(Enum):
     ATTEMPT = auto()
     """The attempt itself: a constraint, a value that does not fit, an exception of a trigger."""
     CONTENTION = auto()
-    """It met another writer, took too long or exceeded a limit: not applied, and worth another try."""
+    """A lock conflict, timeout or exceeded limit: not applied, and retryable."""
     MISSING = auto()
-    """A table, column or right that is not there, or not yet."""
+    """A missing table, column or privilege."""
     STATEMENT = auto()
     """The SQL is wrong: it can never work."""
     SERVER = auto()
-    """The connection or the server: nothing is known about it beyond that."""
+    """The connection or the server failed."""
 
 
 _CONTENTION = frozenset(
@@ -71,11 +68,11 @@ _BAD_INPUT = frozenset({"42601", "42602", "42622", "0A000"})
 _STATEMENT_CLASSES = frozenset({"42", "0A"})
 _DRIVER_STATE = frozenset({"InterfaceError", "InternalClientError", "OutdatedSchemaCacheError"})
 CONNECT_REFUSED = frozenset({"28000", "28P01", "3D000", "42501"})
-"""Wrong user, password or database: an operator has to put it right."""
+"""Wrong user, password or database."""
 
 
 def sqlstate(error: BaseException) -> str:
-    """The five characters; empty for what is no answer of the server."""
+    """The error's SQLSTATE; empty if it did not come from the server."""
     return str(getattr(error, "sqlstate", None) or "")
 
 

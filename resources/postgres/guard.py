@@ -38,10 +38,9 @@ from .guard_tables import (
 from .tables import SCHEMA_LOCK
 
 FOLD_AT = 1_000
-"""Counted statements that are added up at the next batch; fewer wait for the next claim."""
+"""A batch aggregates the counted statements once there are this many. A claim always does."""
 PATIENCE_MS = 500
-"""How long a claim or a batch waits for those who write to a table that has lost its guard. Shorter than the server
-takes to look for a deadlock, so no foreign transaction is ended for it."""
+"""The lock timeout for restoring a guard. It is below ``deadlock_timeout``, so no other transaction is aborted."""
 _NAME_BYTES_MAX = 63
 
 _log = get_logger(__name__)
@@ -53,7 +52,7 @@ class Guard:
     def __init__(self, resource: str) -> None:
         self._resource = resource
         self._tables: frozenset[str] = frozenset()
-        """What effects write to, as far as it is known, and the parts of it."""
+        """The tables that effects are known to write to, with their partitions."""
         self._stale = False
         self.seen = OFF
 
@@ -92,12 +91,12 @@ class Guard:
         quiet_ns: int,
         time_ns: Callable[[], int],
     ) -> None:
-        """In a transaction past the fence: make the step. Raises :class:`ModeRefused`, and
-        :class:`ConfigurationError` where the role may not."""
+        """Change the mode, under the fence. Raises :class:`ModeRefused`, or :class:`ConfigurationError` for a missing
+        privilege."""
         try:
             await self._upgrade(connection)
             found = (await self.read(connection)).mode
-            # Before anybody is made to wait, and again when all who wrote without a token have committed.
+            # Checked before blocking other writers, and again once they have committed.
             check_step(self._resource, self.seen, wanted, quiet_ns, time_ns())
             tables = self._tables | await _planned(connection, statements)
             await self._stand(connection, wanted, tables, strictly=True)
@@ -117,7 +116,7 @@ class Guard:
             ) from error
 
     async def batch_done(self, connection: Any) -> None:
-        """In a batch's transaction, after its effects: guard what they were seen to write to, and count."""
+        """After a batch's effects, in its transaction: guard the tables that they wrote, and refresh the counts."""
         if self._stale:
             await self.read(connection)
         if self.seen.mode is FenceMode.OFF:
@@ -139,7 +138,7 @@ class Guard:
             await connection.execute(SCHEMA)
 
     async def _count(self, connection: Any) -> int:
-        """Refreshes the counts. How many of them are not added up yet."""
+        """Refresh the counts, and return how many statements are not yet aggregated."""
         row = await connection.fetchrow(READ_COUNTS, self._resource)
         self.seen = self.seen._replace(
             unfenced=row["unfenced"], would_reject=row["would_reject"], last_unfenced_ns=row["last_ns"]
@@ -174,7 +173,7 @@ class Guard:
 
 
 async def _planned(connection: Any, statements: Iterable[Statement]) -> frozenset[str]:
-    """The tables that the statements write to themselves. What the server cannot plan yet shows when it is run."""
+    """The statements' direct targets. Those that cannot be planned yet are found when they execute."""
     found: set[tuple[str, str]] = set()
     for statement in statements:
         await connection.execute("SAVEPOINT plan")
@@ -183,7 +182,7 @@ async def _planned(connection: Any, statements: Iterable[Statement]) -> frozense
         except Exception as error:
             if cause_of(error) is Cause.SERVER:
                 raise
-        # Undone, to let go of the locks that planning takes.
+        # Roll back to release the locks that planning takes.
         await connection.execute("ROLLBACK TO SAVEPOINT plan; RELEASE SAVEPOINT plan")
     schemas, names = [schema for schema, _ in found], [name for _, name in found]
     return frozenset(row["name"] for row in await connection.fetch(QUOTE, schemas, names))
@@ -197,8 +196,7 @@ def _trigger_name(resource: str, mode: FenceMode) -> str:
 
 
 def _trigger(table: str, name: str, resource: str, mode: FenceMode) -> str:
-    """BEFORE, so that what is refused has not been looked at by any other trigger of its rows. A statement that
-    changes no row counts as well: with others in the table it would."""
+    """BEFORE, so that a refused statement fires no row triggers. Statements that match no rows count too."""
     quoted = '"' + name.replace('"', '""') + '"'
     argument = "'" + resource.replace("'", "''") + "'"
     return f"""CREATE TRIGGER {quoted} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {table} FOR EACH STATEMENT

@@ -1,7 +1,7 @@
-"""What a PostgreSQL database needs to see writes without a token: tables, two functions, and statements on them.
+"""The SQL that detects writes without a token in PostgreSQL.
 
-Foreign programs run the functions with the rights of the owner of schema ``fencepost``, and with a search path that
-nobody but that owner can put anything in (PostgreSQL manual, CREATE FUNCTION, Writing SECURITY DEFINER Functions).
+Other programs execute the functions with the privileges of the schema's owner, so the search path is fixed (manual,
+Writing SECURITY DEFINER Functions Safely).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ STALE = "FP002"
 """SQLSTATEs of refusals, in an unassigned class."""
 
 WRITERS_MAX = 1_000
-"""Applications that are told apart, for each resource; what comes later is counted without its name."""
+"""Distinct writers per resource. Further ones are counted without their application name."""
 FOLDED_AT_ONCE = 10_000
 
 HAS_GUARDS = "SELECT to_regclass('fencepost.modes') IS NOT NULL"
@@ -142,7 +142,7 @@ FOLD = f"""WITH gone AS (
 _NAME = "format('%I.%I', pg_namespace.nspname, pg_class.relname)"
 
 QUOTE = "SELECT format('%I.%I', schema, name) AS name FROM unnest($1::text[], $2::text[]) AS found (schema, name)"
-"""Quoted where the server would: it knows its own words."""
+"""The server quotes the names, since its keywords vary by version."""
 
 READ_TABLES = f"""WITH RECURSIVE whole AS (
         SELECT pg_class.oid FROM pg_class JOIN pg_namespace ON pg_namespace.oid = pg_class.relnamespace
@@ -154,7 +154,7 @@ READ_TABLES = f"""WITH RECURSIVE whole AS (
     FROM whole JOIN pg_class ON pg_class.oid = whole.oid JOIN pg_namespace ON pg_namespace.oid = pg_class.relnamespace
         LEFT JOIN pg_trigger ON pg_trigger.tgrelid = whole.oid AND pg_trigger.tgname = $2
     WHERE pg_class.relkind IN ('r', 'p', 'f') ORDER BY name"""
-"""Of these tables, and of all that are parts of them: whether they are guarded."""
+"""Whether these tables and their partitions are guarded."""
 
 READ_WRITTEN = f"""SELECT DISTINCT {_NAME} AS name
     FROM pg_locks JOIN pg_class ON pg_class.oid = pg_locks.relation
@@ -163,5 +163,4 @@ READ_WRITTEN = f"""SELECT DISTINCT {_NAME} AS name
         AND pg_locks.database = (SELECT oid FROM pg_database WHERE datname = current_database())
         AND pg_class.relkind IN ('r', 'p', 'f') AND pg_namespace.nspname <> 'fencepost'
         AND pg_namespace.nspname NOT LIKE 'pg\\_%'"""
-"""What this transaction has written to, itself or by triggers and functions: each write leaves its lock until the
-end (PostgreSQL manual, Explicit Locking)."""
+"""The tables that this transaction has written, even through triggers and functions: each write holds a lock."""

@@ -1,7 +1,6 @@
-"""A run of attempts of one effect in one exchange with the server, and which rows came of which attempt.
+"""Executes a run of attempts of one effect in one round trip.
 
-The driver sends one prepared statement with many sets of values and waits once. It gives back all rows, one behind the
-other, and no count for each. So the statement is told to return the number of its attempt with every row.
+The driver returns the rows of all executions in one list, so each row also carries the number of its attempt.
 """
 
 from __future__ import annotations
@@ -16,14 +15,12 @@ from ..common.sql_values import result_keys
 from .errors import Cause, cause_of
 
 RUN_BYTES_MAX = 16 * 1024
-"""Values in one exchange. What is this small goes to the operating system in one piece. A larger one could be sent in
-two, and between two statements of one exchange the server has no bound for how long it waits: a holder that froze
-between the pieces would keep the fence for as long as it is frozen."""
+"""Small enough for one socket write. No server timeout applies in the middle of an exchange, so a leader that froze
+between two writes would hold the fence indefinitely."""
 RUN_LENGTH_FIRST = 16
 RUN_LENGTH_MAX = 256
 QUICK_S = 0.25
-"""A run that took less may be twice as long the next time, and one that took longer is half as long: the wait for an
-answer is bounded for the whole exchange, and must not end while the server is still at work."""
+"""The run length doubles after a faster run and halves after a slower one, because one timeout covers a whole run."""
 
 _NUMBER = "fencepost_attempt"
 _CAN_RETURN = frozenset({"insert", "update", "delete"})
@@ -31,11 +28,11 @@ _END = re.compile(r"[\s;]*\Z")
 
 
 class Runs:
-    """One statement that is sent many times at once; for one connection at a time."""
+    """The batched form of a statement, on one connection at a time."""
 
     def __init__(self, numbered: Numbered, clock_s: Callable[[], float] = time.monotonic) -> None:
         self._sql = _numbering(numbered)
-        """Empty if it cannot be sent so."""
+        """Empty if the statement cannot be batched."""
         self._prepared: Any = None
         self._names: list[str] = []
         self._length = RUN_LENGTH_FIRST
@@ -43,29 +40,28 @@ class Runs:
 
     @property
     def length_max(self) -> int:
-        """How many attempts a run may have; 1 if each has to go alone."""
+        """Maximum attempts per run."""
         return self._length if self._sql else 1
 
     def forget(self) -> None:
         self._prepared = None
 
     async def prepare(self, connection: Any) -> None:
-        """Let the server parse it, if it has not on this connection. Raises its errors; one that will come again
-        is raised once only."""
+        """Prepare once per connection. Raises the server's errors; a permanent one also turns batching off."""
         if self._prepared is not None:
             return
         try:
             prepared = await connection.prepare(self._sql)
         except Exception as error:
             if cause_of(error) not in (Cause.SERVER, Cause.CONTENTION):
-                self._sql = ""  # A rule on the table, say, which leaves no rows to return.
+                self._sql = ""  # For example, a rule on the table prevents RETURNING.
             raise
         self._names = result_keys([each.name for each in prepared.get_attributes()[:-1]])
         self._prepared = prepared
 
     async def send(self, values: Sequence[Sequence[Any]]) -> list[list[dict[str, Any]]]:
-        """Run once for each set of values, in order. The rows of each; empty dictionaries where the statement itself
-        returns none. Raises the error of the first that fails, and nothing is known of the others then."""
+        """Execute once per set of values and return the rows of each, which are empty without RETURNING. Raises the
+        first error."""
         began_s = self._clock_s()
         try:
             rows = await self._prepared.fetchmany([(*each, number) for number, each in enumerate(values)])
@@ -85,10 +81,9 @@ class Runs:
 
 
 def _numbering(numbered: Numbered) -> str:
-    """The statement, with the number of its attempt as the last column that it returns; empty if it can have none.
+    """The statement with its attempt's number as the last returned column; empty if that is impossible.
 
-    The clause is the last one of its kinds of statement, so nothing else of it changes. A word that only looks like
-    the clause makes SQL that the server does not take.
+    RETURNING is always the last clause. If the word was something else, the server rejects the result.
     """
     words = numbered.words
     if not words or words[0] not in _CAN_RETURN:

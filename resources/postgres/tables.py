@@ -1,8 +1,4 @@
-"""The tables that a PostgreSQL resource keeps beside the data it protects, in a schema of their own.
-
-They live in the same database as the effects, because fence, dedupe and effect must be one transaction
-(docs/guarantees.md), and they must never be dropped or restored apart from it.
-"""
+"""The ledger tables. They share transactions with the protected data, and must be restored together with it."""
 
 from __future__ import annotations
 
@@ -23,7 +19,7 @@ class Dedupe(StrEnum):
 SCHEMA_NAME = "fencepost"
 SCHEMA_VERSION = 1
 SCHEMA_LOCK = 0x66656E6365
-"""The advisory lock under which tables are made: all nodes start at once, and IF NOT EXISTS does not wait."""
+"""Serialises table creation: nodes start together, and IF NOT EXISTS is not safe against races."""
 
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
 SCHEMA = """
@@ -92,20 +88,19 @@ CREATE TABLE fencepost.format (version integer NOT NULL);
 """
 LANE_INDEX = """CREATE INDEX IF NOT EXISTS operations_by_lane
     ON fencepost.operations (resource, lane, accepted) WHERE lane <> ''"""
-"""Made when the first `ordered-lane` resource needs it; the others need not pay for it."""
+"""Created only when an ``ordered-lane`` resource needs it."""
 
 READ_FORMAT = "SELECT max(version) FROM fencepost.format"
 WRITE_FORMAT = f"INSERT INTO fencepost.format VALUES ({SCHEMA_VERSION})"
 
 REFUSALS_KEPT = 10_000
 
-# Isolation is named, whatever the server's default: each statement after the lock must see what the
+# READ COMMITTED overrides the server's default: each statement after the lock must see what the
 # lock's last holder committed. A snapshot taken before the wait would not show its dedupe rows.
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
 
-# The ledger grows faster than the server counts its rows. What it plans for a ledger that it takes for small reads the
-# whole of it, in every batch, until it has been analyzed. So from the lock on no plan of ours may
-# read a table through, until the look-up gives the session's own setting back to the effects that come after it.
+# The ledger outgrows its statistics, and the planner would scan it in every batch until the next ANALYZE.
+# So locking the fence disables sequential scans, and the lookup restores the setting for the effects.
 ONLY_BY_INDEX = "set_config('enable_seqscan', 'off', true)"
 
 READ_NEWEST = "SELECT accepted FROM fencepost.operations WHERE resource = $1 ORDER BY accepted DESC LIMIT 1"
@@ -113,7 +108,7 @@ _NEWEST = f"coalesce(({READ_NEWEST}), 0) AS newest"
 READ_FENCE = "SELECT cluster, incarnation, term, holder, 0 FROM fencepost.fence WHERE resource = $1"
 LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
-"""Always with the pass: another resource of this database may guard the same tables, unknown here."""
+"""Always sets the pass, because another resource may guard the same tables."""
 LOCK_FIRST_FENCE = "SELECT pg_advisory_xact_lock(hashtextextended('fencepost ' || $1::text, 0))"
 FIRST_FENCE = f"""INSERT INTO fencepost.fence (resource, cluster, incarnation, term, holder)
     VALUES ($1, $2, $3, $4, $5) RETURNING {PASS}"""
@@ -128,8 +123,7 @@ WRITE_CLAIM = """INSERT INTO fencepost.claims (resource, incarnation, term, hold
 
 _FOUND = """SELECT operation_id, digest, result, resource FROM fencepost.operations
             WHERE operation_id = ANY($1::text[]) OFFSET 0"""
-"""By the key alone (OFFSET keeps the next condition out of it): the other index begins with the resource, and so has
-all of them in it."""
+"""OFFSET keeps the resource condition out, or the planner might scan the index that starts with the resource."""
 READ_OPERATIONS = f"""SELECT operation_id, digest, result FROM ({_FOUND}) AS found WHERE resource = $2
     UNION ALL SELECT NULL, NULL, NULL WHERE set_config('enable_seqscan', $3, true) IS NULL"""
 QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {_NEWEST},
@@ -139,7 +133,7 @@ QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {
         LEFT JOIN fencepost.operations ON operations.resource = fence.resource AND operations.operation_id = $2
         LEFT JOIN fencepost.lanes ON lanes.resource = fence.resource AND lanes.lane = $3
     WHERE fence.resource = $1"""
-"""The fence and what is kept of one operation, as they stand at one moment."""
+"""The fence and one operation's record, from one snapshot."""
 _WRITTEN = """written AS (INSERT INTO fencepost.operations
         (resource, operation_id, digest, effect, lane, log_index, incarnation, term, holder, attempt, result,
         applied_ns)
@@ -163,7 +157,7 @@ READ_KNOWN = f"""SELECT operation_id, digest, result, NULL AS lane, 0, 0, 0, 0 F
         ) AS mark
     UNION ALL
     SELECT NULL, NULL, NULL, NULL, 0, 0, 0, 0 WHERE set_config('enable_seqscan', $3, true) IS NULL"""
-"""The operations, and how far lanes have come, in one exchange: a row has one or the other."""
+"""Operations and lane positions in one round trip. Each row holds one or the other."""
 WRITE_OPERATIONS_AND_LANES = f"""WITH moved AS (
         INSERT INTO fencepost.lanes (resource, lane, incarnation, log_index)
         SELECT $1, moved.lane, $2, moved.log_index FROM unnest($13::text[], $14::bigint[]) AS moved (lane, log_index)
@@ -187,7 +181,7 @@ FORGET_LANES = """WITH cut AS MATERIALIZED (
     )
     UPDATE fencepost.lanes SET forgotten_incarnation = newest.incarnation, forgotten_index = newest.log_index
     FROM newest WHERE lanes.resource = $1 AND lanes.lane = ANY($2::text[]) AND lanes.lane = newest.lane"""
-"""MATERIALIZED, and the lanes named twice: else what is cut is looked for once a row, and every lane read for a few."""
+"""MATERIALIZED avoids computing the cut per row, and the repeated lane filter avoids scanning all lanes."""
 
 WRITE_REFUSAL = """INSERT INTO fencepost.refusals (
         resource, refused_ns, incarnation, term, holder, stored_incarnation, stored_term, stored_holder, operations,

@@ -1,8 +1,4 @@
-"""Handlers written in Python, for everything that has no resource of its own.
-
-The guarantee is declared, not enforced: what the other side does with the operation id and the
-token, only the handler's author knows (docs/guarantees.md).
-"""
+"""Python handlers as a resource. Their author declares the guarantee; it cannot be checked (docs/guarantees.md)."""
 
 from __future__ import annotations
 
@@ -39,18 +35,18 @@ from ..common.outcomes import (
 from .call import Call, HandlerCrashed, Interrupted, printable
 
 Handler = Callable[[EffectContext, Any], Any]
-"""``handler(context, payload)``, plain or async. The payload is decoded JSON, or bytes where it is
-none; what is returned must be JSON too.
+"""``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
+JSON-serialisable.
 
-A query is called the same way and does nothing but look: None where it cannot tell, False where the operation was
-not applied, and anything else is its result."""
+A query takes the same arguments and is read-only. It returns None if unknown, False if not applied, or the result.
+"""
 
 ClaimHook = Callable[[ClaimContext], Any]
-"""``claim(context)``, plain or async: makes the token the highest that the other side accepts, durably, or raises what
-speaks against it: ``StaleLeader``, ``DuplicateGeneration`` or ``WrongCluster``. What it returns says nothing."""
+"""``claim(context)``, plain or async. It durably raises the target's fence to the token, or raises ``StaleLeader``,
+``DuplicateGeneration`` or ``WrongCluster``. Its result is ignored."""
 
 CLAIM_TIMEOUT_S = 8.0
-"""Shorter than what a leader waits for any claim (``effects.bounds``), so that the error names the hook."""
+"""Shorter than the leader's own claim timeout, so that the error names the hook."""
 
 OVERRUN_POLL_S = 0.02
 """Polled, since callbacks cannot be taken off the future of a thread that hangs for good."""
@@ -136,17 +132,17 @@ class PythonResource(LocalFenceAdapter):
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
         if self._threads is None:
             self._threads = ThreadPoolExecutor(self.concurrency, thread_name_prefix=f"resource-{self.name}")
-        # An import runs the user's code and may take its time: not on the loop.
+        # Imports execute user code and may block.
         await asyncio.get_running_loop().run_in_executor(self._threads, self._load)
 
     async def close(self) -> None:
-        """Plain handlers under way are not waited for: a thread cannot be stopped. Safe to call twice."""
+        """Does not wait for running plain handlers, since a thread cannot be stopped. Safe to call twice."""
         threads, self._threads = self._threads, None
         if threads is not None:
             threads.shutdown(wait=False, cancel_futures=True)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        """What the hook raises besides a :class:`FenceError` becomes :class:`ResourceUnavailable`."""
+        """The hook's exceptions, other than :class:`FenceError`, become :class:`ResourceUnavailable`."""
         check_fence(self.name, self._fence, self._cluster_id, token, holder)
         if self._claim_hook:
             await self._call_hook(token, holder)
@@ -181,7 +177,7 @@ class PythonResource(LocalFenceAdapter):
                     call.revoke()
 
     async def query(self, attempt: Attempt) -> Answered:
-        """What the effect's query says of an operation that was left in doubt (``effects.doubts``)."""
+        """Call the effect's query for an operation in doubt."""
         if self._threads is None or self._fence is None or attempt.effect not in self._queries:
             return UNTOLD
         timeout_s = self._definitions[attempt.effect].timeout_ns / 1e9
@@ -227,8 +223,7 @@ class PythonResource(LocalFenceAdapter):
             if call.thread is not None and call.thread.cancelled():
                 why = f"all {self.concurrency} threads of the resource are busy"
                 return waits(why)
-            # No answer, or one that nobody foresaw: the effect may have taken place. What follows
-            # from that depends on the guarantee and is the dispatcher's to judge.
+            # The effect may have been applied. The dispatcher decides what follows, based on the guarantee.
             if isinstance(error, HandlerCrashed):
                 context.log.warning("handler raised", exc_info=error.__cause__)
             elif call.thread is not None:
@@ -236,7 +231,7 @@ class PythonResource(LocalFenceAdapter):
                 if len(self._overruns) > OVERRUNS_KEPT:
                     del self._overruns[next(iter(self._overruns))]
             if self.guarantee is Guarantee.NAKED:
-                # Applied is a fact. Not applied is none: what was sent may still be on its way.
+                # Only APPLIED is conclusive: the request may still be in flight.
                 lookup = await self._ask(threads, context, attempt)
                 if lookup.found is Found.APPLIED:
                     return replayed(lookup.result)
@@ -293,7 +288,7 @@ class PythonResource(LocalFenceAdapter):
 
     @staticmethod
     def _encode(context: EffectContext, result: Any) -> bytes:
-        """The result as JSON. The effect is done: a result that cannot be kept does not undo it."""
+        """The result as JSON, or null if it cannot be stored: the effect has succeeded anyway."""
         try:
             encoded = values.encode(result)
         except Exception as error:  # Encoding may execute the result's own code.

@@ -1,8 +1,7 @@
-"""A Redis or Valkey server as a resource: fence, dedupe and effect in one script, which the server runs alone.
+"""A Redis or Valkey server as a resource. One atomic script checks the fence, deduplicates and applies.
 
-What it promises is as durable as the server. With ``appendonly yes`` and ``appendfsync always`` each operation
-takes effect exactly once, as long as the server keeps its data; with less, a crash may take back what was
-acknowledged, the fence with it, and the resource calls itself ``keyed`` and says why.
+It is ``fenced`` with ``appendonly yes`` and ``appendfsync always``. Otherwise a crash can lose acknowledged writes,
+including the fence, and it reports ``keyed``.
 """
 
 from __future__ import annotations
@@ -41,14 +40,10 @@ _log = get_logger(__name__)
 
 
 class RedisResource(LedgerAdapter):
-    """A resource of kind ``redis`` (``raft.ports.Resource``).
+    """A resource of kind ``redis``. :class:`.settings.Settings` describes the arguments.
 
-    ``url`` is ``redis://user:password@host:port/database``, ``rediss://`` with TLS, or ``unix://path``.
-    ``forget_after_ns`` is how long an operation is recognised; 0 for ever. What may have been applied is not repeated
-    after three quarters of it. ``assume_durable`` is the operator's
-    word for a server that does not let itself be asked. ``time_ns`` is the wall clock for stamps.
-
-    ``guarantee`` is what the server's settings allow, asked at every connection and every claim.
+    A possibly applied operation is not retried after three quarters of ``forget_after_ns``. The guarantee follows the
+    server's settings, which are read at every connection and claim.
     """
 
     kind = "redis"
@@ -96,11 +91,8 @@ class RedisResource(LedgerAdapter):
     # -- the port ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connect and ask the server how it keeps its data.
-
-        Raises :class:`ConfigurationError` (address, password, a server that evicts the fence) or
-        :class:`ResourceUnavailable` (out of reach, loading, a replica).
-        """
+        """Connect and read the server's settings. Raises :class:`ConfigurationError` or
+        :class:`ResourceUnavailable`."""
         async with self._lock:
             await self._connection.open()
             self._warn()
@@ -175,7 +167,7 @@ class RedisResource(LedgerAdapter):
             except NotBindable as reason:
                 status, error = script.FAILED, str(reason)
         if self._forget_after_ns and attempt.age_ns > self._forget_after_ns * 3 // 4:
-            # Not later: the clocks by which it is forgotten are the leaders', and not the cluster's.
+            # The margin allows for clock error: records expire by the leaders' clocks, not cluster time.
             status, error = script.DOUBTFUL, "an earlier attempt may have been applied, and be forgotten (forget_after)"
         head = [attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, script.number(attempt.index)]
         return [*head, attempt.number, commands, status, error]
@@ -197,7 +189,7 @@ class RedisResource(LedgerAdapter):
         stored = self._stored(*fence)
         if code != script.PASSED:
             log_refusal(self.name, code.decode(), token, len(attempts or ()))
-            # The script has compared; the words and the kind of the refusal are the same for every resource.
+            # Repeat the script's check to raise the standard error.
             if code == script.FORGOTTEN:
                 check_kept(self.name, stored, self._claimed.token)
             check_fence(self.name, stored, self._cluster_id, token, holder)

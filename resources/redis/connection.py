@@ -66,17 +66,17 @@ class RedisConnection:
                 socket_timeout=None,
                 decode_responses=False,
             )
-            # Only for what it makes of the address: a pool would connect anew without a word.
+            # The pool only parses the URL. Using it would reconnect silently.
             return pool.make_connection()
         except ValueError:
-            # The library's words may quote the address, and with it the password.
+            # The driver's message may quote the password.
             raise ConfigurationError(
                 f"resource {self._name!r}: its url is not a Redis URL",
                 next_step=f"redis://user:password@host:6379/0, in url_env of [resources.{self._name}]",
             ) from None
 
     async def examine(self) -> None:
-        """Ask the server what it is and how it keeps its data; sets ``shortfall``."""
+        """Check the server's role and durability, and set ``shortfall``."""
         info = await self._info()
         if info.get("role") != "master":
             raise unavailable(
@@ -114,7 +114,7 @@ class RedisConnection:
         try:
             for wanted in ("appendonly", "appendfsync", "no-appendfsync-on-rewrite", "maxmemory", "maxmemory-policy"):
                 reply = await self.call("CONFIG", "GET", wanted)
-                # A list in the second version of the protocol, a table in the third.
+                # A list in RESP2, a map in RESP3.
                 pairs = reply.items() if isinstance(reply, dict) else zip(reply[0::2], reply[1::2], strict=True)
                 settings.update({key.decode(): value.decode() for key, value in pairs})
         except Exception as error:
@@ -150,18 +150,15 @@ class RedisConnection:
     # -- using -------------------------------------------------------------------------------------
 
     async def call(self, *words: Any) -> Any:
-        """One command and its answer. Raises what the server answered (redis.ResponseError), or what broke."""
+        """Send one command and return its reply. Raises the driver's errors."""
         connection = self._connection
         async with asyncio.timeout(self._answer_s):
             await connection.send_command(*words)
             return await connection.read_response()
 
     async def act(self, *words: Any) -> Any:
-        """The same for a script that writes.
-
-        Raises :class:`ResourceUnavailable`, with outcome ``retry`` where the server refused to begin and
-        ``unknown`` where no answer came, and ResponseError of NOSCRIPT.
-        """
+        """Connect if necessary and :meth:`call`. NOSCRIPT is raised unchanged. Other errors become
+        :class:`ResourceUnavailable`, with outcome ``retry`` for a refusal and ``unknown`` for a lost reply."""
         await self.open()
         try:
             return await self.call(*words)
@@ -204,7 +201,7 @@ class RedisConnection:
 
 
 def _is_answer(error: BaseException) -> bool:
-    """Whether the server answered, and with an error."""
+    """Whether this is an error reply from the server."""
     from redis.exceptions import ConnectionError as Lost
     from redis.exceptions import ResponseError
 

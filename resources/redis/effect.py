@@ -31,15 +31,14 @@ COMMANDS = frozenset(
         *READS,
     }
 )
-"""Commands of one key, which is their first argument: what is put back when a later one fails is known then."""
+"""Only commands whose single key is their first argument, so that the script knows what to undo."""
 
 _ONE_KEY_ONLY = frozenset({"DEL", "UNLINK", "EXISTS"})
 
 
 @dataclass(frozen=True, slots=True)
 class RedisEffect:
-    """One effect: commands whose words may hold names of the payload in braces,
-    ``(("HINCRBY", "account:{account}", "cents", "{cents}"),)``. A brace of its own is written twice."""
+    """Commands whose words are templates: ``[("HINCRBY", "account:{account}", "cents", "{cents}")]``."""
 
     commands: Sequence[Sequence[str]] = setting(
         "commands",
@@ -93,7 +92,7 @@ def _not_null(text: str, value: Any) -> str:
 
 
 def result_json(packed: bytes) -> bytes:
-    """What the commands answered, as JSON: ``{"replies": [...]}``; ``null`` where it was too large to keep."""
+    """The replies as ``{"replies": [...]}``, or ``null`` if they are too large."""
     if not packed:
         return b"null"
     result = encode({"replies": _text(unpack(packed))})
@@ -110,5 +109,5 @@ def _text(reply: Any) -> Any:
             return reply.decode()
         except UnicodeDecodeError:
             return {"base64": base64.b64encode(reply).decode()}
-    # Redis says nil and false with the same word, and means nil.
+    # Lua represents a nil reply as false.
     return None if reply is False else reply

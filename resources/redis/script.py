@@ -1,7 +1,6 @@
 """The Lua script that is a Redis resource's atomic step, and its argument and reply formats.
 
-Redis runs a script alone: nothing comes between its commands. Tokens and indexes go in as decimal strings of
-one width and are compared as strings, because a Lua number holds whole numbers up to 2^53 only.
+Tokens and indexes are compared as fixed-width decimal strings, because Lua numbers are exact only up to 2^53.
 """
 
 from __future__ import annotations
@@ -17,12 +16,11 @@ NUMBER_WIDTH = 20
 """Digits of a 64-bit number."""
 
 KEYS = ("fence", "operations", "lanes", "claims", "refusals", "accepted", "applied")
-"""What the script keeps, under :func:`key_prefix`. ``operations`` is a hash by operation id, ``applied`` the same
-by time, only where operations are forgotten after a while."""
+"""The ledger's keys. ``operations`` is a hash by id; with ``forget_after``, ``applied`` indexes it by time."""
 
 
 KEY_PREFIX = b"fencepost:"
-"""No effect may touch a key that begins so."""
+"""Effects may not use keys with this prefix."""
 
 
 def key_prefix(name: str) -> str:
@@ -43,7 +41,7 @@ def token_of(text: bytes) -> FencingToken:
 
 
 def pack(value: Any) -> bytes:
-    """For ``cmsgpack``, to which text and bytes are one."""
+    """``cmsgpack`` does not distinguish strings from bytes."""
     return bytes(msgpack.packb(value, use_bin_type=False))
 
 
@@ -53,10 +51,10 @@ def unpack(data: bytes) -> Any:
 
 APPLIED, REPLAYED, REUSED, SUPERSEDED, FAILED, WAITS, BEHIND = (b"A", b"R", b"U", b"S", b"F", b"W", b"B")
 DOUBTFUL = b"D"
-"""What the script says of one attempt."""
+"""The status of an attempt."""
 
 PASSED, STALE, DUPLICATE, FOREIGN, FORGOTTEN = (b"PASSED", b"STALE", b"DUPLICATE", b"FOREIGN", b"FORGOTTEN")
-"""What it says of the batch. Nothing of the batch was applied unless it is PASSED."""
+"""The status of a batch. Nothing was applied unless it is PASSED."""
 
 READS = (
     *("GET", "STRLEN", "EXISTS", "TYPE", "TTL", "PTTL", "HGET", "HMGET", "HGETALL", "HLEN", "HEXISTS"),
@@ -271,7 +269,7 @@ QUERY = """
 local stored = redis.call('HMGET', KEYS[1], 'cluster', 'token', 'holder', 'partial:' .. ARGV[1])
 return {stored[1] or '', stored[2] or '', stored[3] or '', stored[4] or '', redis.call('HGET', KEYS[2], ARGV[1]) or ''}
 """
-"""The fence, whether one operation is partly applied, and its record, as they stand at one moment."""
+"""Atomically reads the fence, whether an operation is partly applied, and its record."""
 
 RECORD_DIGEST, RECORD_RESULT = 1, 9
-"""Where they are in what is kept of an operation."""
+"""Positions in an operation's record."""

@@ -1,7 +1,6 @@
-"""An object in an S3 bucket as a resource: fence, dedupe and values stand in its body, which is replaced as a whole.
+"""An S3 object as a ``fenced`` resource. It holds the ledger and the values, and is replaced as a whole.
 
-``fenced``, because there is one object. A fence in each of many objects would stop an old leader only at those that
-the new one has written to already.
+With several objects, a deposed leader would be stopped only at those that its successor had already written.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ T = TypeVar("T")
 
 FORMAT = 1
 RECORD_BYTES = 300
-"""About what one more operation adds to the ledger, until the oldest is forgotten for it."""
+"""The approximate size of an operation's record."""
 
 _log = get_logger(__name__)
 
@@ -52,11 +51,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class S3Resource(BoundedAdapter):
-    """A resource of kind ``s3`` (``raft.ports.Resource``).
-
-    ``kept`` is how many operations it recognises exactly; of older ones it says that it cannot tell.
-    ``object_bytes_max`` is how large the object may grow: it is read and written whole.
-    """
+    """A resource of kind ``s3``. :class:`.settings.Settings` describes the arguments."""
 
     kind = "s3"
     no_modes = (
@@ -96,10 +91,7 @@ class S3Resource(BoundedAdapter):
         return self._object.shortfall
 
     async def open(self) -> None:
-        """Check that the store honours conditional writes.
-
-        Raises :class:`ConfigurationError` where it does not, :class:`ResourceUnavailable`.
-        """
+        """Raises :class:`ConfigurationError` if the store ignores conditional writes."""
         async with self._lock:
             self._object.client.open()
             await self._object.test()
@@ -158,7 +150,7 @@ class _Batch:
         if steps is None:
             return unknown_effect(attempt)
         growing = sum(step.grows for step in steps)
-        # Rather more than it adds: a payload may be used in part only.
+        # An estimate: a step may use only part of the payload.
         self._room -= growing and len(attempt.payload) * growing + RECORD_BYTES
         if growing and self._room < 0:
             return waits("the object is full (object_max): let other commands delete values, or raise the limit")
@@ -170,7 +162,7 @@ class _Batch:
 
 
 def read_object(name: str, kept: int, data: bytes | None) -> tuple[_Stored, BoundedLedger]:
-    """Raises :class:`ConfigurationError` for an object that is not one of ours, or of another version."""
+    """Raises :class:`ConfigurationError` for a foreign object or an unknown format."""
     try:
         stored = _Stored(FORMAT, 0, "", None, {}) if data is None else msgspec.json.decode(data, type=_Stored)
         if stored.format != FORMAT:

@@ -21,12 +21,8 @@ from ..common.shared_settings import STEPS
 
 @dataclass(frozen=True, slots=True)
 class S3Effect:
-    """One effect: steps done together, each of words that may hold names of the payload in braces:
-
-    ``("set", key, value)``, ``("append", key, value)`` to a list, ``("add", key, number)`` to a whole number,
-    ``("at-least", key, number)``, which fails the command if the number is less, and ``("delete", key)``.
-    A word that is one name and nothing else keeps the type that it has in the payload.
-    """
+    """Steps that are applied atomically. ``at-least`` fails the command if the stored integer is smaller. A value that
+    is a single field keeps its JSON type."""
 
     steps: Sequence[Sequence[str]] = setting(
         "steps",
@@ -54,7 +50,7 @@ class Step:
         return self._operation in ("set", "append", "add")
 
     def run(self, values: dict[str, Raw], named: Values) -> Any:
-        """Do it to ``values``; what it answers. Raises :class:`NotBindable`."""
+        """Apply the step to ``values`` and return its result. Raises :class:`NotBindable`."""
         key = self._key.fill(named)
         value = None if self._value is None else self._value.value(named)
         return _ACTIONS[self._operation](values, key, value)
@@ -112,7 +108,7 @@ def _whole(key: str, value: Any) -> int:
 
 
 def run_all(steps: Sequence[Step], values: dict[str, Raw], attempt: Attempt) -> tuple[dict[str, Raw], bytes]:
-    """What ``values`` are after all steps, and the result as JSON. ``values`` themselves stay as they are."""
+    """Apply the steps to a copy of ``values``. Returns the copy and the result as JSON."""
     after = dict(values)
     named = Values(attempt)
     results = [step.run(after, named) for step in steps]

@@ -1,4 +1,4 @@
-"""One object in an S3 bucket, replaced only where it is still the one that was read."""
+"""Reads and conditional writes of one S3 object."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ class S3Object:
                     next_step="expire noncurrent versions with a lifecycle rule",
                 )
             return reply.headers["ETag"]
-        # 409: another one was being made. 404: the object was deleted since; reading tells.
+        # 409: a concurrent write. 404: the object was deleted.
         if reply.status in (409, 412) or (reply.status == 404 and _code(reply) == "NoSuchKey"):
             raise Conflict
         if reply.status == 200 or reply.status >= 500:

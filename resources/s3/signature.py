@@ -27,7 +27,7 @@ def signed(
     credentials: Credentials,
     now_ns: int,
 ) -> dict[str, str]:
-    """``headers`` with the ones that authenticate them. ``path`` is percent-encoded already, once."""
+    """Add the authentication headers. ``path`` must already be percent-encoded."""
     time = datetime.fromtimestamp(now_ns / 1e9, UTC)
     stamp, day = time.strftime("%Y%m%dT%H%M%SZ"), time.strftime("%Y%m%d")
     digest = hashlib.sha256(payload).hexdigest()

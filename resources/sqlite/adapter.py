@@ -1,9 +1,7 @@
-"""A SQLite database as a fenced resource: fence, dedupe and effect in one transaction.
+"""A SQLite database as a ``fenced`` resource.
 
-What it promises: each operation takes effect exactly once, as long as the
-file keeps its fence, whatever leaders die or sleep. The order within one ``BEGIN IMMEDIATE`` is
-cluster, fence, dedupe, lane, effect. An old and a new leader in two processes meet at SQLite's
-write lock, and whoever comes second sees what the first one left.
+One transaction checks the cluster, token, operation id and lane order, then executes the effect. SQLite's write lock
+serialises old and new leaders.
 """
 
 from __future__ import annotations
@@ -43,14 +41,10 @@ _log = get_logger(__name__)
 
 
 class SqliteResource(LedgerAdapter):
-    """A resource of kind ``sqlite`` (``raft.ports.Resource``).
+    """A resource of kind ``sqlite``. :class:`.settings.Settings` describes the arguments.
 
-    ``schema`` is SQL run at every open, so it must be idempotent (``CREATE TABLE IF NOT EXISTS``).
-    ``busy_timeout_ms`` bounds every wait for another process's lock. ``pause`` and ``time_ns`` are
-    the thread's sleep (seconds) and the wall clock for stamps; tests pass their own.
-
-    One limit is SQLite's own: a process that is frozen *inside* a transaction keeps the write lock
-    until it wakes or dies. Nothing is applied twice for it, but nobody else can claim meanwhile.
+    ``busy_timeout_ms`` limits each wait for a lock. A process that freezes inside a transaction keeps the write lock,
+    and blocks its successor until it resumes or exits.
     """
 
     kind = "sqlite"
@@ -89,10 +83,9 @@ class SqliteResource(LedgerAdapter):
     # -- the port: a thin asyncio shell ---------------------------------------------------------------
 
     async def open(self) -> None:
-        """Open or create the file, run the schema, check every statement.
+        """Open or create the file, execute the schema and check every statement.
 
-        Raises :class:`ConfigurationError` (a statement or the schema is wrong, the directory is
-        missing, the file is no database) or :class:`ResourceUnavailable` (locked, disk trouble).
+        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`.
         """
         self._thread.start()
         await self._thread.call(self._open)
@@ -175,7 +168,7 @@ class SqliteResource(LedgerAdapter):
         return sifted.more
 
     def _tables(self) -> frozenset[str]:
-        """What the effects write to, as far as their statements could be checked so far."""
+        """The tables that the statements checked so far write to."""
         return frozenset().union(*(statement.tables for statement in self._statements.values()))
 
     def _read_mode(self) -> ModeReport:
@@ -292,7 +285,7 @@ class SqliteResource(LedgerAdapter):
             connection.execute(tables.WRITE_CLAIM, (self.name, *token, holder, self._time_ns()))
 
     def _known(self, connection: sqlite3.Connection, attempts: Sequence[Attempt]) -> dict[str, Known]:
-        """What is applied already, of all attempts at once."""
+        """The records of those attempts that are already applied."""
         if len(attempts) == 1:
             rows = connection.execute(tables.READ_OPERATION, (attempts[0].operation_id, self.name))
         else:

@@ -39,11 +39,10 @@ _DEFINITE = (
 
 
 class Batch:
-    """Runs attempts in order.
+    """Executes attempts in order.
 
-    Without ``careful`` the first failing statement raises :class:`Again`: nearly every batch has
-    none, and a savepoint an attempt would cost each of them. With ``careful`` each attempt has its
-    savepoint and fails alone.
+    With ``careful`` each has a savepoint and fails alone. Savepoints are slow and failures rare, so the first round has
+    none, and a failure raises :class:`Again`.
     """
 
     def __init__(self, attempts: Sequence[Attempt], statements: Mapping[str, Statement], statement_ns: int) -> None:
@@ -84,7 +83,7 @@ class Batch:
         except NotBindable as error:
             return failed(error)
         except (TableMissing, ConfigurationError) as error:
-            # Never failed for it: the table may be created, the configuration be corrected.
+            # The command waits, since the table can be created or the SQL corrected.
             return waits(str(error))
         if self.careful:
             connection.execute("SAVEPOINT attempt")

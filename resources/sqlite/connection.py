@@ -1,7 +1,4 @@
-"""One connection to a ledger's file: opened, watched, and closed when it can no longer be trusted.
-
-Synchronous: everything here runs on the resource's own thread.
-"""
+"""A blocking connection to a SQLite ledger, used only on the resource's thread."""
 
 from __future__ import annotations
 
@@ -54,18 +51,14 @@ class SqliteConnection:
     # -- opening -----------------------------------------------------------------------------------
 
     def open(self, *, create: bool) -> sqlite3.Connection:
-        """The connection, made if there is none.
-
-        Raises :class:`ConfigurationError` for what an operator has to put right, and
-        :class:`ResourceUnavailable` for what may be gone the next time.
-        """
+        """Connect if necessary. Raises :class:`ConfigurationError`, or :class:`ResourceUnavailable` if transient."""
         if self._connection is not None:
             return self._connection
         if not self._path.parent.is_dir():
             raise misconfigured(
                 self._name, f"the directory {self._path.parent} does not exist", f"mkdir -p {self._path.parent}"
             )
-        # Never made anew once it was there: an empty ledger has forgotten its fence.
+        # A missing file is not recreated, because an empty ledger has no fence.
         uri = f"file:{quote(str(self._path))}?mode={'rwc' if create else 'rw'}"
         try:
             connection = sqlite3.connect(uri, uri=True, isolation_level=None, timeout=self._busy_timeout_ms / 1000)
@@ -131,7 +124,7 @@ class SqliteConnection:
             _log.warning("foreign keys are not enforced: set foreign_keys = true", resource=self._name, tables=tables)
 
     def _write_ahead(self, connection: sqlite3.Connection) -> None:
-        """Readers beside the writer, one sync a commit. Where the file system cannot, a rollback journal."""
+        """Switch to WAL, if the file system allows it: readers do not block commits, and a commit takes one sync."""
         deadline_ns = time.monotonic_ns() + self._busy_timeout_ms * 1_000_000
         while True:
             try:

@@ -37,11 +37,11 @@ class SqliteEffect:
 
 
 class TableMissing(Exception):
-    """The statement names a table or column that is not there, or not yet."""
+    """The statement names a table or column that does not exist yet."""
 
 
 class Statement:
-    """An effect's statement as one connection knows it."""
+    """An effect's statement, checked on one connection."""
 
     def __init__(self, resource: str, effect: str, sql: str) -> None:
         self.resource = resource
@@ -51,7 +51,7 @@ class Statement:
         self._showing_rows = ""
         """The statement extended to return the rows that it writes, if it can be."""
         self.tables: frozenset[str] = frozenset()
-        """Tables that it writes to, also by triggers, as far as it is checked."""
+        """The tables that it writes to, including through triggers. Set by :meth:`check`."""
 
     @property
     def checked(self) -> bool:
@@ -135,7 +135,7 @@ class _Names(dict[str, None]):
 
 
 class _Authorizer:
-    """Keeps a statement off our tables, and learns to which others it writes."""
+    """Denies writes to the ledger tables, and collects the other tables that a statement writes to."""
 
     def __init__(self) -> None:
         self.written: set[str] = set()
@@ -149,7 +149,7 @@ class _Authorizer:
             if database == "main" and not table.lower().startswith("sqlite_"):
                 self.written.add(table)
             return sqlite3.SQLITE_OK
-        # The guards of the table that it writes to count there (sqlite_guard).
+        # Guard triggers update their counters in the ledger tables.
         return sqlite3.SQLITE_OK if trigger is not None and trigger.startswith(GUARD_PREFIX) else sqlite3.SQLITE_DENY
 
 

@@ -1,8 +1,7 @@
 """Detects writes without a token, using triggers on the tables that effects write to.
 
-Inside its own transaction, behind the fence, fencepost puts a row into ``fencepost_pass`` and takes it out before the
-commit. SQLite lets nobody see what another connection has not committed, so a trigger that finds no such row runs in a
-transaction that passed no fence, of whatever program. It then counts the row that is written, or refuses it.
+A fenced transaction inserts a row into ``fencepost_pass`` and deletes it before committing, so no other connection sees
+it. A trigger that finds no such row counts or refuses the write.
 
 This catches forgotten programs, not attackers, who could drop the triggers.
 """
@@ -30,7 +29,7 @@ SCHEMA = (
         last_unfenced_ns INTEGER NOT NULL DEFAULT 0
     ) WITHOUT ROWID""",
     "CREATE TABLE IF NOT EXISTS fencepost_pass (resource TEXT NOT NULL)",
-    # The latch stands where the mode does: not even another program goes back by mistake.
+    # These triggers keep other programs from lowering the mode by mistake.
     """CREATE TRIGGER IF NOT EXISTS fencepost_mode_latch BEFORE UPDATE OF mode ON fencepost_modes
         WHEN OLD.mode = 'enforce' AND NEW.mode <> 'enforce'
         BEGIN SELECT RAISE(ABORT, 'fencepost: a mode never goes back'); END""",
@@ -55,29 +54,29 @@ MESSAGE = "fencepost: a write without a token"
 
 
 class Guard:
-    """The guards of one resource, as one connection at a time sees them. On the resource's own thread."""
+    """The guard triggers of one resource. Used only on the resource's thread."""
 
     def __init__(self, resource: str) -> None:
         self._resource = resource
         self._stands_for: frozenset[str] | None = None
-        """Tables whose guards this process has seen or made, since the last claim."""
+        """Tables whose guards were checked since the last claim."""
         self.seen = OFF
 
     def read(self, connection: sqlite3.Connection) -> ModeReport:
-        """The mode and its counts. What is guarded is told as of the last :meth:`stand`."""
+        """Read the mode and its counts. The lists of tables are not refreshed."""
         row = connection.execute(_READ, (self._resource,)).fetchone()
         if row is None:
             self.seen = OFF
             return OFF
         mode, since_ns, observed_ns, unfenced, last_ns = row
-        # Whatever shows a token is compared in every mode, so nothing else is applied that would be refused.
+        # Tokens are checked in every mode, so would_reject equals unfenced.
         self.seen = ModeReport(
             FenceMode(mode), since_ns, observed_ns, unfenced, unfenced, last_ns, self.seen.guarded, self.seen.unguarded
         )
         return self.seen
 
     def report(self, connection: sqlite3.Connection, tables: Iterable[str]) -> ModeReport:
-        """The same, with what is guarded as the file has it."""
+        """Like :meth:`read`, but also refreshes the lists of tables."""
         report = self.read(connection)
         if report.mode is FenceMode.OFF:
             return report
@@ -95,13 +94,12 @@ class Guard:
         self._stands_for = None
 
     def enter(self, connection: sqlite3.Connection, tables: frozenset[str]) -> bool:
-        """In a transaction that has passed the fence: stand the guards, and let this transaction through. Returns
-        whether :meth:`leave` is to be called before the commit."""
+        """Install the guards and exempt this fenced transaction. If True, call :meth:`leave` before committing."""
         if connection.execute(_ANY).fetchone() is None:
             return False
         if self.read(connection).mode is not FenceMode.OFF:
             self.stand(connection, tables)
-        # Also where another resource of the file is looked at: it may have guards on the same tables.
+        # Even in mode off: another resource may guard the same tables.
         connection.execute(_ENTER, (self._resource,))
         return True
 
@@ -110,7 +108,7 @@ class Guard:
         connection.execute(_LEAVE)
 
     def stand(self, connection: sqlite3.Connection, tables: frozenset[str]) -> None:
-        """Make the guards that are missing."""
+        """Create the missing triggers."""
         if self._stands_for == tables:
             return
         there = {name for (name,) in connection.execute(_TABLES)}
@@ -121,7 +119,7 @@ class Guard:
         self.report(connection, tables)
 
     def _trigger(self, table: str, verb: str) -> str:
-        """BEFORE, so that what is refused has not been looked at by any other trigger of the table."""
+        """BEFORE, so that a refused write fires no AFTER triggers."""
         name = f"{GUARD_PREFIX}{verb.lower()}_{self._resource}_{table}"
         where = f"resource = {_text(self._resource)}"
         message = _text(f"{MESSAGE}: resource {self._resource} enforces its fence")

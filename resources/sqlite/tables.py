@@ -1,8 +1,4 @@
-"""The tables that a SQLite resource keeps beside the data it protects.
-
-They live in the same file as the effects, because fence, dedupe and effect must be one transaction
-(docs/guarantees.md), and they must never be deleted apart from it.
-"""
+"""The ledger tables. They share transactions with the protected data, and must be restored together with it."""
 
 from __future__ import annotations
 
@@ -19,7 +15,7 @@ SCHEMA = (
         term INTEGER NOT NULL,
         holder TEXT NOT NULL
     ) WITHOUT ROWID""",
-    # Every rise of the fence, so that an audit can tell what was the lowest acceptable token when.
+    # Every claim, so that an audit can tell which token was current for each operation.
     """CREATE TABLE IF NOT EXISTS fencepost_claims (
         sequence INTEGER PRIMARY KEY,
         resource TEXT NOT NULL,
@@ -48,7 +44,7 @@ SCHEMA = (
     # Second line of defence: even a dedupe look-up that fails cannot let one operation in twice.
     """CREATE UNIQUE INDEX IF NOT EXISTS fencepost_operations_by_id
         ON fencepost_operations (operation_id, resource)""",
-    # How far each lane has come. An index is only comparable within one incarnation.
+    # Each lane's position. Indexes are comparable only within one incarnation.
     """CREATE TABLE IF NOT EXISTS fencepost_lanes (
         resource TEXT NOT NULL,
         lane TEXT NOT NULL,

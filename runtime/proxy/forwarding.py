@@ -43,7 +43,7 @@ from .writer import Writer
 _LOG = get_logger("fencepost.proxy")
 
 OWN_PATH = "/.fencepost/"
-"""What is asked of the proxy itself. Never passed on."""
+"""The proxy's own endpoints, which are never forwarded."""
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 _TOKEN = re.compile(r"([0-9]{1,19})\.([0-9]{1,19})")
@@ -73,7 +73,7 @@ class FencedProxy:
         self._durably = Writer(marks)
         self._under_way: dict[asyncio.Future[None], FencingToken] = {}
         self._sent: set[str] = set()
-        """Operations whose mark this process has made and not settled."""
+        """Operations that this process has marked and not yet settled."""
         self._stopping = False
 
     async def drain(self, within_s: float) -> None:
@@ -93,7 +93,7 @@ class FencedProxy:
             if request.path.startswith(OWN_PATH):
                 return await self._own(request)
             if not {".", ".."}.isdisjoint(request.path.split("/")):
-                # Whoever resolves it leaves the path that every other is added to.
+                # The API would resolve it to a path outside the upstream URL.
                 raise CommandInvalid("a path with . or .. is not passed on")
             if request.method in SAFE_METHODS:
                 return await self._pass(request)
@@ -105,7 +105,7 @@ class FencedProxy:
                     await self._durably(self._marks.refused)
             return _refusal(error)
         except sqlite3.Error as error:
-            # Only what comes before sending raises it: what comes after is told as unknown.
+            # Nothing was sent: storage errors after sending become OutcomeUnknown.
             _LOG.error("fence file fails", error=str(error))
             return _refusal(ResourceUnavailable(f"the proxy cannot write its fence file, nothing was sent: {error}"))
 
@@ -135,7 +135,7 @@ class FencedProxy:
         raise NotFound(f"the proxy serves GET {OWN_PATH}status and POST {OWN_PATH}claim")
 
     async def _pass(self, request: HttpRequest) -> HttpAnswer:
-        """A request that is not fenced. Nothing of it is kept."""
+        """Forward a request without fencing or recording it."""
         try:
             reply = await self._send(request)
         except NotSent as error:
@@ -156,8 +156,7 @@ class FencedProxy:
                 )
             await self._durably(lambda: self._marks.unfenced(time.time_ns()))
             return await self._pass(request)
-        # From here on a claim of a higher token waits for it: either its mark comes behind that claim, and is refused,
-        # or the claim is answered when this is over.
+        # A claim with a higher token either precedes the mark, which is then refused, or waits for this request.
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._under_way[done] = bearer.token
         try:
@@ -188,7 +187,7 @@ class FencedProxy:
             self._sent.discard(operation_id)
 
     async def _forward(self, request: HttpRequest, operation_id: str) -> HttpAnswer:
-        """A request that was just marked. Its mark is settled before anybody hears of it."""
+        """Forward a marked request, and store its outcome before responding."""
         settle: Callable[[], None]
         try:
             reply = await self._send(request)
@@ -200,10 +199,10 @@ class FencedProxy:
             raise OutcomeUnknown(f"{_NO_ANSWER} ({error})", next_step="ask the API whether it was done") from error
         stored = self._stored(reply)
         if reply.status in (401, 407) or is_busy(reply):
-            # The API has certainly not done it: the same id may be sent again.
+            # Not executed, so the same id may be sent again.
             settle = partial(self._marks.released, operation_id)
         elif self._keyed and (reply.status == 409 or reply.status >= 500):
-            # The API knows of the key what we do not: its next answer under it is as good as this one.
+            # The API deduplicates, so a retry is safe and may get a final response.
             settle = partial(self._marks.lost, operation_id)
         else:
             settle = partial(self._marks.answered, operation_id, stored, time.time_ns())
@@ -214,7 +213,7 @@ class FencedProxy:
         try:
             await self._durably(settle)
         except sqlite3.Error as error:
-            # It stays marked, and nobody has it under way: in doubt for whoever asks next.
+            # It stays marked but is not in flight, so a retry finds it in doubt.
             _LOG.error("mark not settled", operation=operation_id, error=str(error))
             raise OutcomeUnknown(f"the outcome of {operation_id!r} could not be stored: {error}") from error
 
@@ -240,7 +239,7 @@ class FencedProxy:
         )
 
     def _stored(self, reply: Reply) -> Stored:
-        # The bytes as they came, which the library has read as what they could be.
+        # Undo httpx's decoding to preserve the header bytes.
         encoding = getattr(reply.headers, "encoding", "latin-1")
         all_headers = [(name, value.encode(encoding).decode("latin-1")) for name, value in reply.headers.items()]
         named = {each.strip().lower() for each in reply.headers.get("Connection", "").split(",")}
@@ -287,7 +286,7 @@ def _answer_of(stored: Stored, *, replayed: bool = False) -> HttpAnswer:
 
 
 def _bearer(request: HttpRequest) -> Bearer | None:
-    """None for a request that shows nothing. Raises :class:`CommandInvalid` for one that shows half of it."""
+    """None without token headers. Raises :class:`CommandInvalid` if they are incomplete or malformed."""
     shown = [request.header(f"x-fencepost-{name}") for name in ("cluster", "token", "holder")]
     if not any(shown):
         return None

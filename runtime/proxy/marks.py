@@ -1,8 +1,7 @@
-"""What a proxy remembers, durably: the fence, and every operation that it let through, with its answer.
+"""The proxy's fence file: the fence, and each forwarded operation with its response.
 
-Comparing the token, recognising the id and marking the operation as let through are one transaction with
-``synchronous=FULL``. What is marked and was not answered when a process ends is in doubt for its successor: the API may
-have done it. One process at a time holds the file.
+One durable transaction checks the token, deduplicates and marks the operation. An operation that is still marked at
+startup is in doubt, since the API may have executed it. Only one process may hold the file.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ _SCHEMA = (
         answered_ns INTEGER NOT NULL DEFAULT 0
     ) WITHOUT ROWID""",
     "CREATE INDEX IF NOT EXISTS proxy_operations_by_state ON proxy_operations (state) WHERE state <> 'answered'",
-    # Counting them would read every answer that was ever given.
+    # A counter, because count(*) would read every stored response.
     "CREATE TABLE IF NOT EXISTS proxy_answers (one INTEGER PRIMARY KEY CHECK (one = 1), answered INTEGER NOT NULL)",
     """INSERT INTO proxy_answers SELECT 1, count(*) FROM proxy_operations WHERE state = 'answered'
         AND NOT EXISTS (SELECT 1 FROM proxy_answers) HAVING NOT EXISTS (SELECT 1 FROM proxy_answers)""",
@@ -68,7 +67,7 @@ class MarkState(StrEnum):
 
 
 class Stored(NamedTuple):
-    """An answer as it was given the first time."""
+    """The original response to an operation."""
 
     status: int
     headers: list[tuple[str, str]]
@@ -84,14 +83,10 @@ class Bearer(NamedTuple):
 
 
 class Marks:
-    """One connection, on a thread of its own. Its methods are called within :meth:`together`, which makes them
-    durable."""
+    """Used on one thread. Call its methods through :meth:`together`, which makes them durable."""
 
     def __init__(self, path: Path, *, resource: str, cluster: str, upstream: str, mode: FenceMode, now_ns: int) -> None:
-        """Opens or makes the file. What a predecessor left marked is in doubt from now on.
-
-        Raises :class:`ConfigurationError`: another process holds it, it is another API's, or ``mode`` goes back.
-        """
+        """Raises :class:`ConfigurationError` if the file is in use, is another API's, or has a stricter mode."""
         self._resource = resource
         self._cluster = cluster
         self.mode = mode
@@ -152,8 +147,8 @@ class Marks:
     # -- transactions -----------------------------------------------------------------------------------
 
     def together(self, works: Sequence[Callable[[], Any]]) -> list[tuple[Any, Exception | None]]:
-        """One transaction and one sync for all of them, in order; what raises is undone alone. Nobody may hear of a
-        result before this returns. Raises ``sqlite3.Error`` when nothing of it is durable."""
+        """Execute in order, in one transaction. One that raises :class:`FencepostError` is rolled back alone. No result
+        is durable until this returns. Raises ``sqlite3.Error``."""
         connection = self._connection
         results: list[tuple[Any, Exception | None]] = []
         connection.execute("BEGIN IMMEDIATE")
@@ -169,7 +164,7 @@ class Marks:
         return results
 
     def claim(self, bearer: Bearer, now_ns: int) -> StoredFence | None:
-        """Make the token the highest. The one before it. Raises :class:`FenceError`."""
+        """Raise the fence and return the previous one. Raises :class:`FenceError`."""
         stored = self._fence()
         self._pass(stored, bearer, now_ns, strictly=True)
         return stored
@@ -228,7 +223,7 @@ class Marks:
         self._connection.execute("UPDATE proxy_answers SET answered = answered + 1")
 
     def lost(self, operation_id: str) -> None:
-        """It may have been done, and nobody knows."""
+        """Put the operation in doubt."""
         self._connection.execute(
             "UPDATE proxy_operations SET state = ? WHERE operation_id = ?", (MarkState.DOUBT, operation_id)
         )
@@ -239,7 +234,7 @@ class Marks:
         self.lost(operation_id)
 
     def unfenced(self, now_ns: int) -> None:
-        """A request without a token is let pass."""
+        """Count a request that is forwarded without a token."""
         self._connection.execute(
             "UPDATE proxy SET unfenced = unfenced + 1, would_reject = would_reject + 1, last_unfenced_ns = ?",
             (now_ns,),
@@ -249,7 +244,7 @@ class Marks:
         self._connection.execute("UPDATE proxy SET refused = refused + 1")
 
     def counts(self) -> dict[str, int]:
-        """What it has seen since it was made."""
+        """The counters since the file was created."""
         names = ("observed_ns", "unfenced", "last_unfenced_ns", "would_reject", "refused", "replayed")
         row = self._connection.execute(f"SELECT {', '.join(names)} FROM proxy").fetchone()
         return dict(zip(names, row, strict=True))

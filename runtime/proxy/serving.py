@@ -1,4 +1,4 @@
-"""A proxy as a process: its parts put together, run until a signal."""
+"""Assembles and runs a proxy process."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LOG = get_logger("fencepost.proxy")
 
 
 async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> int:
-    """Serve until SIGTERM or SIGINT. The exit code. Raises :class:`ConfigurationError` when it cannot start."""
+    """Serve until SIGTERM or SIGINT, and return the exit code. Raises :class:`ConfigurationError`."""
     provide_descriptors(connections=CONNECTIONS_MAX, for_resources=UPSTREAM_CONNECTIONS)
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()

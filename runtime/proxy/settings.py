@@ -1,4 +1,4 @@
-"""The file of a fenced proxy: one table, `[proxy]`, read as a node's file is."""
+"""The ``[proxy]`` table of a configuration file."""
 
 from __future__ import annotations
 
@@ -76,8 +76,7 @@ class ProxySettings:
 
 
 def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
-    """Read `[proxy]` of ``path``; other tables may be a node's. Raises :class:`ConfigurationError`, naming each
-    problem with its line."""
+    """Read ``[proxy]`` and ignore other tables. Raises :class:`ConfigurationError`, listing every problem."""
     try:
         text = read_file_text(path)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""Group commit for the fence file: whatever has come while one transaction was synced shares the next one."""
+"""Group commit for the fence file: calls that arrive during one transaction share the next."""
 
 from __future__ import annotations
 
@@ -12,12 +12,11 @@ from .marks import Marks
 T = TypeVar("T")
 
 TOGETHER_MAX = 256
-"""In one transaction."""
+"""Maximum calls per transaction."""
 
 
 class Writer:
-    """Calls methods of ``marks`` on a thread of its own, in the order in which they were asked for. Whoever asks hears
-    the result once it is durable, and in the same order."""
+    """Calls methods of ``marks`` in order on its own thread, and returns their results in order once durable."""
 
     def __init__(self, marks: Marks) -> None:
         self._marks = marks
@@ -45,7 +44,7 @@ class Writer:
                 results = [(None, error)] * len(batch)
             for (_, answer), (result, failure) in zip(batch, results, strict=True):
                 if answer.done():
-                    continue  # Whoever asked was cut off; what was done is done.
+                    continue  # The caller was cancelled.
                 if failure is None:
                     answer.set_result(result)
                 else:
@@ -53,7 +52,7 @@ class Writer:
         self._task = None
 
     async def close(self) -> None:
-        """Let what was asked for end, then close the file."""
+        """Finish the queued calls, then close the file."""
         if self._task is not None:
             await self._task
         await asyncio.get_running_loop().run_in_executor(self._thread, self._marks.close)
