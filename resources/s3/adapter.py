@@ -115,7 +115,7 @@ class S3Resource(BoundedAdapter):
 
     async def _ledger(self) -> BoundedLedger:
         async with self._lock:
-            return read_object(self.name, self._kept, await self._document.read())[1]
+            return read_object(self.name, self._kept, (await self._object.read()).data)[1]
 
     async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
         def decide(data: bytes | None) -> tuple[bytes | None, T]:
@@ -151,13 +151,14 @@ class _Batch:
             return unknown_effect(attempt)
         growing = sum(step.grows for step in steps)
         # An estimate: a step may use only part of the payload.
-        self._room -= growing and len(attempt.payload) * growing + RECORD_BYTES
-        if growing and self._room < 0:
+        needed = growing and len(attempt.payload) * growing + RECORD_BYTES
+        if growing and needed > self._room:
             return waits("the object is full (object_max): let other commands delete values, or raise the limit")
         try:
             self._stored.values, result = run_all(steps, self._stored.values, attempt)
         except (NotBindable, InvalidValue) as reason:
             return failed(reason)
+        self._room -= needed
         return succeeded(result)
 
 

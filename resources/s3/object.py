@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import quote, urlsplit
 
-from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ...raft.core.errors import ConfigurationError, ResourceUnavailable
 from ...raft.logs import get_logger
 from ..common.compare_and_set import AnswerLost, Conflict, Versioned
 from ..common.errors import unavailable
@@ -186,12 +186,12 @@ class S3Object:
     def _unavailable(self, reply: Reply, hint: str = "") -> ResourceUnavailable:
         message = _MESSAGE.search(reply.body)
         why = f"{reply.status} {_code(reply)} {message[1].decode(errors='replace') if message else ''}".rstrip()
-        return ResourceUnavailable(
-            f"resource {self._name!r}: {self._url} refuses: {why}{hint}",
-            next_step="none needed: it is retried"
+        return unavailable(
+            self._name,
+            f"{self._url} refuses: {why}{hint}",
+            "none needed: it is retried"
             if reply.status == 429
             else "check bucket, region, credentials and the clock of this machine",
-            outcome=Outcome.RETRY,
         )
 
 

@@ -278,3 +278,12 @@ def test_where_an_object_is(place: S3Place, url: str) -> None:
 def test_steps_that_can_never_work(steps: list[list[str]]) -> None:
     with pytest.raises(ConfigurationError, match=r"effect 'put': the steps are not usable"):
         S3Resource("s", S3Place("b", "k", "r"), CREDENTIALS, {"put": S3Effect(steps)}, cluster_id="cluster")
+
+
+async def test_a_command_that_does_not_fit_leaves_room_for_the_next(s3):
+    resource = S3Subject(s3).node(effects={"credit": [["set", "a", "{text}"]]}, object_bytes_max=20_000)
+    await resource.open()
+    attempts = [attempt_of({"text": "x" * 30_000}, "a", 1), attempt_of({"text": "x"}, "b", 2)]
+    outcomes = await resource.execute(token(1), "n1", attempts)
+    await resource.close()
+    assert [each.status.name for each in outcomes] == ["NOT_ATTEMPTED", "SUCCEEDED"]
