@@ -90,7 +90,7 @@ class FileResource(BoundedAdapter):
 
         # Checked first as well, so that no epoch is revoked for a release that will not happen.
         wanted = check_release(self.name, await self._read_fence(), self._cluster_id, owner)
-        return wanted and await self._call(lambda: self._store.change(token, holder, decide, owner))
+        return wanted and await self._call(self._store.change, token, holder, decide, owner)
 
     async def _read_fence(self) -> StoredFence | None:
         return (await self._call(self._store.load)).ledger.fence
@@ -99,16 +99,16 @@ class FileResource(BoundedAdapter):
         def decide(state: State, plan: Plan) -> T:
             return change(state.ledger, partial(self._apply, plan))
 
-        return await self._call(lambda: self._store.change(token, holder, decide))
+        return await self._call(self._store.change, token, holder, decide)
 
     async def _record_refusal(self, token: FencingToken, holder: str, operations: list[str], code: str) -> None:
         state = await self._call(self._store.load)
         if row := state.ledger.refuse(token, holder, operations, code, self._time_ns()):
-            await self._call(lambda: self._store.note_refusal(row))
+            await self._call(self._store.note_refusal, row)
 
-    async def _call(self, work: Callable[[], T]) -> T:
+    async def _call(self, work: Callable[..., T], *arguments: object) -> T:
         try:
-            return await self._thread.call(work)
+            return await self._thread.call(work, *arguments)
         except OSError as error:
             fix = "check the folder, its disk and this user's permissions"
             raise unavailable(self.name, f"{self._path}: {error}", fix, Outcome.UNKNOWN) from error

@@ -16,5 +16,5 @@ def read_ledger(path: Path | str, resource: str) -> Ledger:
     store = FileStore(resource, str(path), "", 0, Calls())
     try:
         return store.load().ledger.read()._replace(refusals=read_refusals(resource, store.refusals()))
-    except (OSError, FencepostError) as error:
+    except (OSError, ValueError, FencepostError) as error:
         raise CheckFailed(f"{path} cannot be read as a ledger: {error}", next_step="check the path") from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import stat
@@ -92,7 +93,9 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
                     _check_writable(".", descriptor)
                     os.close(descriptor)
                     return None
-                make_folder(calls, folder, descriptor)
+                with contextlib.suppress(FileExistsError):
+                    calls.mkdir(folder, descriptor)
+                calls.sync(descriptor)  # Also if another process created it, and may not have synced it.
                 below = calls.open_folder(folder, descriptor)
             os.close(descriptor)
             descriptor = below
@@ -106,15 +109,6 @@ def _check_writable(name: str, at: int) -> None:
     """Checked before the commit: afterwards, a file that cannot be written holds up the whole resource."""
     if not os.access(name, os.W_OK, dir_fd=at, effective_ids=True):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
-
-
-def make_folder(calls: Calls, folder: str, at: int) -> None:
-    try:
-        calls.mkdir(folder, at)
-    except FileExistsError:
-        return  # Another process was quicker; it may not have synced it.
-    finally:
-        calls.sync(at)
 
 
 class Waits(Exception):

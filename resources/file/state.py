@@ -41,19 +41,19 @@ class State:
     def __init__(self, resource: str, kept: int, data: bytes | None) -> None:
         """``data`` comes from :meth:`encode`, or is None for a new resource. Raises :class:`ConfigurationError`."""
         try:
-            stored = None if data is None else msgspec.json.decode(data, type=_Stored)
-            if stored is not None and stored.format != FORMAT:
+            stored = _Stored(FORMAT, "", None, {}) if data is None else msgspec.json.decode(data, type=_Stored)
+            if stored.format != FORMAT:
                 raise ValueError(f"its format is {stored.format}, and this version writes {FORMAT}")
-            self.ledger = BoundedLedger(resource, kept, None if stored is None else stored.ledger)
+            self.ledger = BoundedLedger(resource, kept, stored.ledger)
         except ValueError as error:  # msgspec's errors are ValueErrors too.
             raise ConfigurationError(
                 f"resource {resource!r}: its state file cannot be read: {error}",
                 next_step="restore it from a backup of the whole folder; without it the fence is lost",
             ) from error
-        self.revision = "" if stored is None else stored.revision
-        self.lines = {} if stored is None else stored.lines
-        self.moves = [] if stored is None else stored.moves
-        self.extensions = [] if stored is None else stored.extensions
+        self.revision = stored.revision
+        self.lines = stored.lines
+        self.moves = stored.moves
+        self.extensions = stored.extensions
 
     def encode(self, revision: str) -> bytes:
         self.revision = revision

@@ -18,6 +18,7 @@ from urllib.parse import quote, unquote
 
 from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
+from ..common.errors import unavailable
 from ..common.ledger import StoredFence, check_fence
 from .calls import Calls
 from .effect import STATE_FOLDER, Plan, open_parent
@@ -87,7 +88,7 @@ class FileStore:
         for folder in sorted(missing, key=len):
             with contextlib.suppress(FileExistsError):
                 self._calls.mkdir(folder)
-            self._calls.sync_folder(os.path.dirname(folder))
+            self._calls.sync_folder(os.path.realpath(os.path.dirname(folder)))  # The root may be a symbolic link.
 
     def load(self) -> State:
         try:
@@ -116,10 +117,10 @@ class FileStore:
                     return self._change(epoch, decide, fresh)
             except Revoked:
                 self._entered = None
-        raise ResourceUnavailable(
-            f"resource {self._resource!r}: {self._at('epochs', epoch.name)} keeps disappearing",
-            next_step="find the program that deletes from that folder",
-            outcome=Outcome.RETRY,
+        raise unavailable(
+            self._resource,
+            f"{self._at('epochs', epoch.name)} keeps disappearing",
+            "find the program that deletes from that folder",
         )
 
     def _change(self, epoch: Epoch, decide: Callable[[State, Plan], T], fresh: bool) -> T:
@@ -265,10 +266,10 @@ class FileStore:
         except FileNotFoundError as error:
             raise Revoked from error
         except BlockingIOError as error:
-            raise ResourceUnavailable(
-                f"resource {self._resource!r}: another process works under token {epoch.token} of {epoch.holder}",
-                next_step="end the other process of this node",
-                outcome=Outcome.RETRY,
+            raise unavailable(
+                self._resource,
+                f"another process is using token {epoch.token} of {epoch.holder}",
+                "end the other process of this node",
             ) from error
         try:
             yield

@@ -238,3 +238,11 @@ async def test_a_read_only_directory_holds_up_only_its_own_commands():
     finally:
         os.seteuid(user)
     assert [each.status.name for each in outcomes] == ["NOT_ATTEMPTED", "NOT_ATTEMPTED", "SUCCEEDED"]
+
+
+@pytest.mark.asyncio
+async def test_the_folder_may_be_a_symbolic_link(run, folder):
+    target = folder.rename(folder.with_name("volume"))
+    folder.symlink_to(target)
+    await run([["write", "a.txt", "x"]], {})
+    assert (target / "a.txt").read_text() == "x"
