@@ -50,9 +50,6 @@ class CompareAndSet:
         self._pause = pause or _pause
         self._last: Versioned | None = None
 
-    async def read(self) -> bytes | None:
-        return (await self._document.read()).data
-
     async def change(self, decide: Callable[[bytes | None], tuple[bytes | None, T]], what: str) -> T:
         """``decide`` maps the current document to the new one (None to write nothing) and the result.
 

@@ -203,11 +203,8 @@ class Setting:
 def setting(key: str, kind: Kind, help: str, **default: Any) -> Any:
     """A dataclass field that is a setting. ``default=`` is the value as code sees it; without one
     the setting is required. Returns Any, as ``dataclasses.field`` does for type checkers."""
-    required = "default" not in default
-    described = Setting(key, kind, help, required, default.get("default"))
-    if required:
-        return dataclasses.field(metadata={"setting": described})
-    return dataclasses.field(default=default["default"], metadata={"setting": described})
+    described = Setting(key, kind, help, "default" not in default, default.get("default"))
+    return dataclasses.field(default=default.get("default", dataclasses.MISSING), metadata={"setting": described})
 
 
 def settings_of(section: type) -> dict[str, tuple[str, Setting]]:

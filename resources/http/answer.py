@@ -43,7 +43,7 @@ def outcome_of(
         # This affects every command, so they wait until the credentials are corrected.
         return waits(f"the credentials are refused: {why}")
     if meaning == "in-progress":
-        why = f"under way under the same key (set conflict if this API means something else): {why}"
+        why = f"in progress with the same key (set conflict if this API means something else): {why}"
     elif status == 422:
         return failed(f"refused, or its key was used for another request: {why}", replayed=replayed)
     elif 400 <= status < 500:

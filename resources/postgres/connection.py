@@ -19,7 +19,7 @@ from typing import Any
 
 from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
-from ..common.errors import library
+from ..common.errors import library, unavailable
 from ..common.server_url import is_malformed, malformed, place_of
 from ..common.sql_ledger import BatchRefused, check_format, schema_error
 from .errors import CONNECT_REFUSED, Cause, cause_of, outcome_of, session_survives, sqlstate
@@ -203,10 +203,10 @@ class PostgresConnection:
             )
             await connection.execute("ROLLBACK")
         if row["standby"]:
-            raise ResourceUnavailable(
-                f"resource {self._name!r}: {self.place} is a standby and does not accept writes",
-                next_step="name the primary in its url, or all of them with target_session_attrs=primary",
-                outcome=Outcome.RETRY,
+            raise unavailable(
+                self._name,
+                f"{self.place} is a standby and does not accept writes",
+                "name the primary in its url, or all of them with target_session_attrs=primary",
             )
         lacking = [name for name in ("fsync", "full_page_writes") if row[name] == "off"]
         shortfall = ""

@@ -74,9 +74,8 @@ class Runs:
         elif len(values) >= self._length:
             self._length = min(2 * self._length, RUN_LENGTH_MAX)
         found: list[list[dict[str, Any]]] = [[] for _ in values]
-        names = self._names
         for row in rows:
-            found[row[-1]].append(dict(zip(names, row.values(), strict=False)))
+            found[row[-1]].append(dict(zip(self._names, row.values(), strict=False)))
         return found
 
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.settings import DURATION, SQL, choice, count, format_duration, setting
@@ -41,16 +40,16 @@ class Settings(ServerSettings):
     )
     batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=256)
     statement_timeout_ns: int = setting(
-        "statement_timeout", DURATION, "how long a statement may take", default=10 * SECOND
+        "statement_timeout", DURATION, "how long a statement may take", default=PostgresBounds().statement_ns
     )
     lock_timeout_ns: int = setting(
-        "lock_timeout", DURATION, "how long one wait for a lock may take", default=4 * SECOND
+        "lock_timeout", DURATION, "how long one wait for a lock may take", default=PostgresBounds().lock_ns
     )
     idle_timeout_ns: int = setting(
         "idle_timeout",
         DURATION,
         "how long a transaction may idle, and so how long a frozen leader can block its successor",
-        default=2 * SECOND,
+        default=PostgresBounds().idle_ns,
     )
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:

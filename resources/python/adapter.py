@@ -101,13 +101,13 @@ class PythonResource(LocalFenceAdapter):
     ) -> None:
         if guarantee is Guarantee.NAKED and not allow_duplicates:
             raise ConfigurationError(
-                f"resource {name!r} is naked: nothing recognises a repeated effect there",
+                f"resource {name!r} is naked: its target cannot detect a repeated effect",
                 next_step=f"pass the operation id on as a key and declare it keyed, or set allow_duplicates = true "
                 f"under [resources.{name}]",
             )
         if claim and guarantee is not Guarantee.FENCED:
             raise ConfigurationError(
-                f"resource {name!r} has a claim hook and is {guarantee}: nothing compares the token there",
+                f"resource {name!r} has a claim hook and is {guarantee}: its target does not check tokens",
                 next_step="declare it fenced, if the target checks tokens, or remove the hook",
             )
         super().__init__(name, effects, cluster_id, concurrency)
@@ -221,8 +221,7 @@ class PythonResource(LocalFenceAdapter):
             return failed(error.message)
         except (Interrupted, HandlerCrashed) as error:
             if call.thread is not None and call.thread.cancelled():
-                why = f"all {self.concurrency} threads of the resource are busy"
-                return waits(why)
+                return waits(f"all {self.concurrency} threads of the resource are busy")
             # The effect may have been applied. The dispatcher decides what follows, based on the guarantee.
             if isinstance(error, HandlerCrashed):
                 context.log.warning("handler raised", exc_info=error.__cause__)
@@ -305,7 +304,7 @@ class PythonResource(LocalFenceAdapter):
         for effect, each in self._definitions.items():
             self._handlers[effect] = self._function(f", effect {effect!r}: handler", each.handler)
             if each.query:
-                self._queries[effect] = self._function(f", effect {effect!r}: handler", each.query)
+                self._queries[effect] = self._function(f", effect {effect!r}: query", each.query)
         if self._claim_hook:
             self._hook = self._function(": claim hook", self._claim_hook)
 

@@ -128,8 +128,8 @@ class RedisConnection:
             if self._assume_durable:
                 return ""
             return (
-                f"the server does not say how it keeps its data ({error}); if it syncs every write, "
-                "assume_durable = true says so"
+                f"the server does not report its persistence settings ({error}); if it syncs every write, "
+                "set assume_durable = true"
             )
         if settings.get("maxmemory", "0") != "0" and settings.get("maxmemory-policy", "").startswith("allkeys"):
             raise ConfigurationError(
@@ -202,10 +202,9 @@ class RedisConnection:
 
 def _is_answer(error: BaseException) -> bool:
     """Whether this is an error reply from the server."""
-    from redis.exceptions import ConnectionError as Lost
     from redis.exceptions import ResponseError
 
-    return isinstance(error, ResponseError) and not isinstance(error, Lost)
+    return isinstance(error, ResponseError)
 
 
 @cache

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
-from ..common.errors import misconfigured
+from ..common.errors import misconfigured, unavailable
 from ..common.outcomes import failed
 from ..common.sql_ledger import BatchRefused, check_format, schema_error
 from .guard import FORMAT as GUARD_FORMAT
@@ -187,19 +187,19 @@ class SqliteConnection:
         try:
             status = os.stat(self._path)
         except OSError as error:
-            raise ResourceUnavailable(
-                f"resource {self._name!r}: {self._path} is gone: {error.strerror}",
-                next_step="restore it; an empty file would lose every fence and operation",
-                outcome=Outcome.RETRY,
+            raise unavailable(
+                self._name,
+                f"{self._path} is gone: {error.strerror}",
+                "restore it; an empty file would lose every fence and operation",
             ) from error
         return status.st_dev, status.st_ino
 
     def _check_file(self) -> None:
         if self._file_now() != self._file:
-            raise ResourceUnavailable(
-                f"resource {self._name!r}: {self._path} is no longer the file that was opened",
-                next_step="none needed: it is reopened and claimed before use",
-                outcome=Outcome.RETRY,
+            raise unavailable(
+                self._name,
+                f"{self._path} is no longer the file that was opened",
+                "none needed: it is reopened and claimed before use",
             )
 
     def unavailable(self, error: sqlite3.Error, what: str, *, outcome: Outcome) -> FencepostError:

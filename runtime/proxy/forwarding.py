@@ -94,7 +94,7 @@ class FencedProxy:
                 return await self._own(request)
             if not {".", ".."}.isdisjoint(request.path.split("/")):
                 # The API would resolve it to a path outside the upstream URL.
-                raise CommandInvalid("a path with . or .. is not passed on")
+                raise CommandInvalid("a path with . or .. is not forwarded")
             if request.method in SAFE_METHODS:
                 return await self._pass(request)
             return await self._change(request)
@@ -177,7 +177,7 @@ class FencedProxy:
         if mark is not None:
             raise OutcomeUnknown(
                 f"{operation_id!r} was sent before, and its answer never arrived: it is not sent again",
-                next_step="ask the API whether it was done",
+                next_step="ask the API whether it was applied",
             )
         self._sent.add(operation_id)
         try:
@@ -196,7 +196,7 @@ class FencedProxy:
             raise _not_sent(error) from error
         except NoAnswer as error:
             await self._settled(operation_id, lambda: self._marks.lost(operation_id))
-            raise OutcomeUnknown(f"{_NO_ANSWER} ({error})", next_step="ask the API whether it was done") from error
+            raise OutcomeUnknown(f"{_NO_ANSWER} ({error})", next_step="ask the API whether it was applied") from error
         stored = self._stored(reply)
         if reply.status in (401, 407) or is_busy(reply):
             # Not executed, so the same id may be sent again.
@@ -293,7 +293,7 @@ def _bearer(request: HttpRequest) -> Bearer | None:
     found = _TOKEN.fullmatch(shown[1])
     if not all(shown) or found is None or max(int(found[1]), int(found[2])) >= 1 << 63:
         raise CommandInvalid(
-            "X-Fencepost-Cluster, X-Fencepost-Token (incarnation.term, decimal) and X-Fencepost-Holder belong together"
+            "X-Fencepost-Cluster, X-Fencepost-Token (incarnation.term, decimal) and X-Fencepost-Holder are all needed"
         )
     return Bearer(shown[0], FencingToken(int(found[1]), int(found[2])), shown[2])
 

@@ -139,7 +139,7 @@ class Marks:
         if (resource, cluster, before) != (self._resource, self._cluster, upstream):
             raise ConfigurationError(
                 f"{path} is the fence of {resource!r} at a URL under {origin(before)}, for cluster {cluster!r}",
-                next_step="a fence belongs to its API; give another API another file",
+                next_step="use a separate fence file for each API and cluster",
             )
         if FenceMode(mode).rank > self.mode.rank:
             raise ConfigurationError(f"{path} is in mode {mode}, and there is no way back to {self.mode}")

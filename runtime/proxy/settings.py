@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.core.options import SECOND
 from ...raft.ports import FenceMode
 from ...resources.common.settings import (
     ADDRESS,
@@ -22,8 +23,6 @@ from ...resources.common.settings import (
     size,
 )
 from ...resources.common.shared_settings import VARIABLE
-
-_S = 1_000_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +51,7 @@ class ProxySettings:
         "horizon",
         DURATION,
         "with upstream_keyed: how long a request may be resent; less than the API keeps its keys",
-        default=23 * 3600 * _S,
+        default=23 * 3600 * SECOND,
     )
     authorization_env: str = setting(
         "authorization_env",
@@ -60,8 +59,8 @@ class ProxySettings:
         "the environment variable with the Authorization header for the API, if callers should not have it",
         default="",
     )
-    connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * _S)
-    answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=30 * _S)
+    connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
+    answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=30 * SECOND)
     body_bytes_max: int = setting("body_max", size(1 << 10, 64 << 20), "the largest body of a request", default=1 << 20)
     answer_bytes_max: int = setting(
         "answer_max", size(1 << 10, 64 << 20), "how much of an answer is kept and passed on", default=1 << 20

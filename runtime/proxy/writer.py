@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from ...resources.common.adapter import ResourceThread
 from .marks import Marks
 
 T = TypeVar("T")
@@ -20,7 +20,8 @@ class Writer:
 
     def __init__(self, marks: Marks) -> None:
         self._marks = marks
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="fencepost-proxy")
+        self._thread = ResourceThread("proxy")
+        self._thread.start()
         self._waiting: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
         self._task: asyncio.Task[None] | None = None
 
@@ -34,12 +35,11 @@ class Writer:
         return await answer
 
     async def _write(self) -> None:
-        loop = asyncio.get_running_loop()
         while self._waiting:
             batch, self._waiting = self._waiting[:TOGETHER_MAX], self._waiting[TOGETHER_MAX:]
             works = [work for work, _ in batch]
             try:
-                results = await loop.run_in_executor(self._thread, self._marks.together, works)
+                results = await self._thread.call(self._marks.together, works)
             except Exception as error:
                 results = [(None, error)] * len(batch)
             for (_, answer), (result, failure) in zip(batch, results, strict=True):
@@ -55,5 +55,4 @@ class Writer:
         """Finish the queued calls, then close the file."""
         if self._task is not None:
             await self._task
-        await asyncio.get_running_loop().run_in_executor(self._thread, self._marks.close)
-        self._thread.shutdown(wait=False)
+        await self._thread.stop(self._marks.close)

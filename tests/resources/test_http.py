@@ -174,7 +174,7 @@ async def test_one_that_is_under_way_is_no_failure(http_api: HttpApi, open_http:
     await eventually_async(held, within_s=30, what="the API holds the request")
     busy = await run(second, order)
     assert (busy.status, busy.pause_ns) == (UNKNOWN, 2 * SECOND)
-    assert "under way" in busy.error
+    assert "in progress with the same key" in busy.error
     (http_api.folder / "go").touch()
     assert (await under_way).status is SUCCEEDED
     after = await run(second, order)
