@@ -21,6 +21,7 @@ _PROBE = "7." + "1" * 100
 _ROUNDED_PROBE = re.compile(r"(?<![\d.])7(?:\.1+)?}?'?::numeric\(\d+,(\d+)\)")
 _HIDES_VALUES = re.compile(r'"Values Scan"|"Conflict Resolution": "UPDATE"|"Operation": "Merge"')
 _ROUNDS_EXPRESSION = re.compile(r"\bround\s*\((?!\s*\$\d+\s*,)|\b(numeric|decimal)\s*\(", re.IGNORECASE)
+_ASSIGNMENT = re.compile(r"(\bset|,)\s*\S+\s*=\s*\Z", re.IGNORECASE)
 _OVERFLOW = "22003"
 _READ_WIDEST = """SELECT max(coalesce(numeric_scale, 16383)) FROM information_schema.columns
     WHERE table_schema = $1::name AND table_name = $2::name AND udt_name IN ('numeric', '_numeric')"""
@@ -68,7 +69,7 @@ class ScaleProbe(NamedTuple):
             scale = None if computed else await self._by_overflow(f"{before}${self.number}::{self.type_name}{after}")
             if scale is not None:
                 scales.append(scale)
-            elif not shown:
+            elif not shown or (not computed and _ASSIGNMENT.search(before)):
                 return None  # This use may store the value exactly.
         if '"Operation": "Merge"' in plan and "matched" not in pieces[0].lower():
             # A value in the source can reach several columns, and the error describes only one.

@@ -227,6 +227,8 @@ MERGE = "MERGE INTO t USING (SELECT {} AS v) s ON id = 1 WHEN MATCHED THEN UPDAT
         (MERGE.format(":v::numeric") + "v = round(s.v, 2)", "int", "succeeded"),
         (MERGE.format(":v::numeric") + "w = s.v WHEN NOT MATCHED THEN INSERT (v) VALUES (s.v)", "numeric", "succeeded"),
         (MERGE.format(0) + "w = :v WHEN NOT MATCHED THEN INSERT (v) VALUES (:v)", "numeric", "succeeded"),
+        ("INSERT INTO t VALUES (1, :v) ON CONFLICT (id) DO UPDATE SET v = t.v + :v", "int", "failed"),
+        ("INSERT INTO t VALUES (1, :v) ON CONFLICT (id) DO UPDATE SET w = :v", "numeric", "succeeded"),
         ("INSERT INTO t VALUES (1, :v) ON CONFLICT (id) DO UPDATE SET w = :v", "numeric(9, 3)", "succeeded"),
     ],
 )
