@@ -102,8 +102,8 @@ class Recorded:
         def claim() -> Iterator[ResourceCall]:
             nonlocal highest
             made = claims.popleft()
-            # What was refused before this claim, and what was recognised under the token before it.
-            while refusals and refusals[0].refused_ns < made.claimed_ns:
+            # Refusals are placed by the fence they met, because their timestamps come from the nodes' clocks.
+            while refusals and refusals[0].stored < made.token:
                 yield _refusal(record.name, refusals.popleft())
             if highest is not None:
                 yield from repeats.pop(highest, [])
