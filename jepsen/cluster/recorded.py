@@ -24,6 +24,7 @@ from ..sim.memory_resource import MemoryStore
 from ..sim.resource import AttemptRecord, ResourceCall, ResourceSpec
 from .evidence import EffectRow, Evidence, KeyedCall, ResourceRecord
 from .keyed_api import payload_digest
+from .nemesis import CLOCK_JUMP_NS
 from .workload import EFFECTS
 
 if TYPE_CHECKING:
@@ -102,8 +103,8 @@ class Recorded:
         def claim() -> Iterator[ResourceCall]:
             nonlocal highest
             made = claims.popleft()
-            # Refusals are placed by the fence they met, because their timestamps come from the nodes' clocks.
-            while refusals and refusals[0].stored < made.token:
+            # What was refused before this claim, and what was recognised under the token before it.
+            while refusals and _precedes(refusals[0], made):
                 yield _refusal(record.name, refusals.popleft())
             if highest is not None:
                 yield from repeats.pop(highest, [])
@@ -159,6 +160,12 @@ class Recorded:
     def _keyed(self, record: ResourceRecord) -> Iterator[ResourceCall]:
         for call in record.calls:
             yield _call(record.name, call.token, call.holder, (_keyed_attempt(record.name, call),), call.time_ns)
+
+
+def _precedes(refusal: Refusal, claim: ClaimRecord) -> bool:
+    """By their timestamps, unless one of the two was stamped by a clock that the nemesis had moved."""
+    apart_ns = claim.claimed_ns - refusal.refused_ns
+    return apart_ns > 0 if abs(apart_ns) < CLOCK_JUMP_NS // 2 else refusal.stored < claim.token
 
 
 def _node(incarnation: int) -> SimpleNamespace:
