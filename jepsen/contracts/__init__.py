@@ -1,4 +1,1 @@
-"""The contract kit: a matrix of faults, run against a handler or resource of the user's own.
-
-``fencepost.testing`` is the public name of what is in here.
-"""
+"""A fault matrix for users' handlers and resources, published as ``fencepost.testing``."""

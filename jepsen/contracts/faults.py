@@ -1,18 +1,17 @@
-"""Cells that need a means of the world's, or a query."""
+"""Cells for lost responses and queries."""
 
 from __future__ import annotations
 
 from .node import Node, Word
-from .scenes import Scene, each_step, name_step, steps_of
+from .scenes import Scene, each_step, steps_of
 from .stage import ALL, DEDUPED, Findings, Setting, Stage
 from .world import NotShown
 
 
 def lost_answer(setting: Setting, findings: Findings) -> None:
-    """Whoever calls a lost answer a refusal is tried again, or failed for good, with the effect in the world.
+    """A lost response must not be reported as a failure, because the effect may have been applied.
 
-    By the world's own means if it has one. If not, the handler gets the error of a lost connection at each of its
-    steps, which is the same to it.
+    Without ``World.lost_answer``, a connection error is raised at each step of the handler.
     """
     try:
         with setting.stage() as stage:
@@ -35,11 +34,10 @@ def _fail(setting: Setting, findings: Findings, scene: Scene) -> None:
     said = scene.call.wait(setting.bound_s)
     effects = scene.stage.effects()
     definite = said.word in (Word.FAILED, Word.RETRY)
-    findings.expect(not (definite and effects), ALL, f"the leader that lost its connection heard {said}: {effects}")
-    findings.expect(said.word is not Word.DONE or "a" in effects, ALL, f"it heard {said}, and a never took effect")
+    findings.expect(not (definite and effects), ALL, f"the leader that lost its connection got {said}: {effects}")
+    findings.expect(said.word is not Word.DONE or "a" in effects, ALL, f"it got {said}, and a never took effect")
     findings.expect(effects.count("a") <= 1, ALL, f"a took effect {effects.count('a')} times")
     _again(scene.stage, scene.other, findings)
-    name_step(findings, scene.place)
 
 
 def _again(stage: Stage, new: Node, findings: Findings) -> None:

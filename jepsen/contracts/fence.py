@@ -1,4 +1,4 @@
-"""Cells about the fence: who is let through, and who hears that he is not."""
+"""Cells that check which tokens the fence accepts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from .stage import DEDUPED, FENCED, Findings, Setting, token
 
 
 def stale_after_newer(setting: Setting, findings: Findings) -> None:
-    """S48: 1 writes, 2 writes, 1 is refused, 3 is let through."""
     with setting.stage() as stage:
         old, new = stage.node(), stage.node()
         stage.done(old, 1, "a")
@@ -15,14 +14,14 @@ def stale_after_newer(setting: Setting, findings: Findings) -> None:
         late = stage.run(old, 1, "c", 3)
         findings.expect_word(FENCED, late, "token 1.1 after 1.2", Word.STALE)
         stage.done(new, 3, "d", 4)
-        # Only once the fence has been at 3: a fence that remembers the first write alone stands at 1 or 2.
+        # Catches a fence that stops rising after its first writes.
         between = stage.run(old, 2, "e", 5)
         findings.expect_word(FENCED, between, "token 1.2 after 1.3", Word.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a", "b", "d"])
 
 
 def stale_asks(setting: Setting, findings: Findings) -> None:
-    """The fence is asked before the repeat: a stale leader that is told of success goes on."""
+    """The fence is checked before deduplication, because a success would keep a deposed leader working."""
     with setting.stage() as stage:
         old, new = stage.node(), stage.node()
         stage.done(old, 1, "a")
@@ -43,7 +42,7 @@ def stale_repeats(setting: Setting, findings: Findings) -> None:
 
 
 def incarnation(setting: Setting, findings: Findings) -> None:
-    """A restored cluster begins its terms anew."""
+    """A restored cluster restarts its terms."""
     with setting.stage() as stage:
         before, after = stage.node(), stage.node()
         stage.done(before, 9, "a")
@@ -93,7 +92,7 @@ def wrong_cluster(setting: Setting, findings: Findings) -> None:
 
 
 def old_copy(setting: Setting, findings: Findings) -> None:
-    """The fence lives in the data, so a copy brings an old fence back, beneath leaders that are at work."""
+    """The fence is stored with the data, so restoring a backup lowers it while leaders are running."""
     with setting.stage() as stage:
         old, new = stage.node(), stage.node()
         stage.claim(old, 1)

@@ -1,7 +1,7 @@
-"""Cells in which a node is frozen, or ends, between two steps of its own; each step in turn.
+"""Cells that freeze or crash a node at each step of its handler.
 
-While it stands, a successor does its work on another thread. If the standing node holds a lock, the successor waits or
-is turned away; then the node is let go on (or is ended) before that has come to an end, and the successor tries again.
+A successor runs meanwhile. If the frozen node's locks block it, the node is resumed or crashed and the successor
+retries.
 """
 
 from __future__ import annotations
@@ -10,22 +10,14 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 from .node import Node, Said, Word
-from .scenes import Scene, each_step, name_step, steps_of
+from .scenes import Scene, each_step, steps_of
 from .stage import ALL, DEDUPED, FENCED, LANE, Findings, Setting, Stage, token
 from .standing import Aside, Standing
 from .steps import Ended
 from .world import NotShown
 
 
-def crash_before(setting: Setting, findings: Findings) -> None:
-    _crash(setting, findings, after=False)
-
-
-def crash_after(setting: Setting, findings: Findings) -> None:
-    _crash(setting, findings, after=True)
-
-
-def _crash(setting: Setting, findings: Findings, *, after: bool) -> None:
+def crash(setting: Setting, findings: Findings, *, after: bool) -> None:
     if not steps_of(setting).number:
         return _crash_by_the_world(setting, findings, after=after)
     played = 0
@@ -35,42 +27,40 @@ def _crash(setting: Setting, findings: Findings, *, after: bool) -> None:
     if played:
         findings.note = f"at {played} of its steps"
     elif after:
-        _outcome_thrown_away(setting, findings)
+        with setting.stage() as stage:
+            stage.done(stage.node(), 1, "a")
+            _successor_repeats(stage, findings)
         findings.note = "crashed after returning: it has no step between the effect and the return"
     else:
         raise NotShown("all of its steps come after the effect")
 
 
 def _end(setting: Setting, findings: Findings, scene: Scene) -> bool:
-    """Whether it could be played: a node that keeps others out has to be ended in fact, and that is not everywhere
-    possible."""
+    """Crash the node. Returns False if it blocks the successor and cannot be crashed at this step."""
 
     def end() -> None:
         scene.old.stepper.wake(Ended if scene.old.stepper.may_end else None)
 
-    # It stands for good, as one that has ended; really ended only if its locks keep the successor out.
+    # Staying frozen is equivalent to a crash, unless its locks block the successor.
     standing = Standing(end, scene.call, scene.patience_s, setting.bound_s, if_needed=True)
     said, late = standing.while_standing(lambda: _claim_and_run(scene.stage, scene.other, "a"))
     if late.word is not Word.ENDED:
         return False
-    findings.expect(said[-1].word is Word.DONE, DEDUPED, f"the successor heard {said[-1]}")
+    findings.expect(said[-1].word is Word.DONE, DEDUPED, f"the successor got {said[-1]}")
     findings.expect_once(DEDUPED, scene.stage.effects(), "a")
-    name_step(findings, scene.place)
     return True
 
 
 def _took_effect(scene: Scene) -> bool:
-    """Whether a node that stands has had its effect. If it keeps others from looking, it has not come to an end."""
+    """Whether the frozen node's effect is visible. A blocked read means that it has not committed."""
     seen = Aside(scene.stage.effects).wait(scene.patience_s)
     return seen is not None and "a" in seen
 
 
-def _outcome_thrown_away(setting: Setting, findings: Findings) -> None:
-    with setting.stage() as stage:
-        stage.done(stage.node(), 1, "a")
-        said = _claim_and_run(stage, stage.node(), "a")
-        findings.expect_word(DEDUPED, said[-1], "the successor", Word.DONE)
-        findings.expect_once(DEDUPED, stage.effects(), "a")
+def _successor_repeats(stage: Stage, findings: Findings) -> None:
+    said = _claim_and_run(stage, stage.node(), "a")
+    findings.expect_word(DEDUPED, said[-1], "the successor", Word.DONE)
+    findings.expect_once(DEDUPED, stage.effects(), "a")
 
 
 def _crash_by_the_world(setting: Setting, findings: Findings, *, after: bool) -> None:
@@ -81,19 +71,17 @@ def _crash_by_the_world(setting: Setting, findings: Findings, *, after: bool) ->
             stage.run(node, 1, "a")
         seen = stage.effects()
         findings.expect_effects(DEDUPED, seen, ["a"] if after else [])
-        said = _claim_and_run(stage, stage.node(), "a")
-        findings.expect_word(DEDUPED, said[-1], "the successor", Word.DONE)
-        findings.expect_once(DEDUPED, stage.effects(), "a")
+        _successor_repeats(stage, findings)
 
 
 def frozen(setting: Setting, findings: Findings) -> None:
     def play(stage: Stage, new: Node, standing: Standing) -> None:
         said, late = standing.while_standing(lambda: [*_claim_and_run(stage, new, "a"), stage.run(new, 2, "b", 2)])
         for each, operation in zip(said[1:], ("a", "b"), strict=False):
-            findings.expect(each.word is Word.DONE, DEDUPED, f"the successor heard {each} about {operation}")
+            findings.expect(each.word is Word.DONE, DEDUPED, f"the successor got {each} about {operation}")
         effects = stage.effects()
         findings.expect_once(DEDUPED, effects, "a", "b")
-        _expect_truth(findings, late, "a", effects)
+        _expect_truth(findings, late, effects)
 
     _stand(setting, findings, play)
 
@@ -101,11 +89,11 @@ def frozen(setting: Setting, findings: Findings) -> None:
 def frozen_then_newer(setting: Setting, findings: Findings) -> None:
     def play(stage: Stage, new: Node, standing: Standing) -> None:
         said, late = standing.while_standing(lambda: _claim_and_run(stage, new, "b", 2))
-        findings.expect(said[-1].word is Word.DONE, FENCED, f"the successor heard {said[-1]} about b")
+        findings.expect(said[-1].word is Word.DONE, FENCED, f"the successor got {said[-1]} about b")
         effects = stage.effects()
-        # Whatever the old leader does takes effect before the new one's first, or not at all.
+        # The deposed leader's effect must precede the successor's, or not happen.
         findings.expect_effects(FENCED, effects, ["b"], ["a", "b"])
-        _expect_truth(findings, late, "a", effects)
+        _expect_truth(findings, late, effects)
 
     _stand(setting, findings, play)
 
@@ -119,10 +107,10 @@ def hung(setting: Setting, findings: Findings) -> None:
             ]
         )
         for each, operation in zip(said, ("a", "b"), strict=True):
-            findings.expect(each.word is Word.DONE, DEDUPED, f"the next attempt heard {each} about {operation}")
+            findings.expect(each.word is Word.DONE, DEDUPED, f"the next attempt got {each} about {operation}")
         effects = stage.effects()
         findings.expect_once(DEDUPED, effects, "a", "b")
-        _expect_truth(findings, late, "a", effects)
+        _expect_truth(findings, late, effects)
 
     _stand(setting, findings, play, lane=LANE)
 
@@ -130,10 +118,10 @@ def hung(setting: Setting, findings: Findings) -> None:
 def hung_in_lane(setting: Setting, findings: Findings) -> None:
     def play(stage: Stage, same: Node, standing: Standing) -> None:
         said, late = standing.while_standing(lambda: [stage.run(same, 1, "b", 2, lane=LANE, holder="n1")])
-        findings.expect(said[-1].word is Word.DONE, FENCED, f"the lane's next heard {said[-1]}")
+        findings.expect(said[-1].word is Word.DONE, FENCED, f"the lane's next operation got {said[-1]}")
         effects = stage.effects()
         findings.expect_effects(FENCED, effects, ["b"], ["a", "b"])
-        _expect_truth(findings, late, "a", effects)
+        _expect_truth(findings, late, effects)
 
     _stand(setting, findings, play, lane=LANE)
 
@@ -147,26 +135,20 @@ def query_after_crash(setting: Setting, findings: Findings) -> None:
         scene.stage.claim(scene.other, 2)
         said = scene.other.query(scene.stage.attempt("a"))
         applied = "a" in scene.stage.effects()
-        findings.expect_word(ALL, said, f"the query ({'' if applied else 'not '}applied)", _truth(applied))
-        name_step(findings, scene.place)
+        expected = Word.DONE if applied else Word.FAILED
+        findings.expect_word(ALL, said, f"the query ({'' if applied else 'not '}applied)", expected)
 
 
-def _truth(applied: bool) -> Word:
-    return Word.DONE if applied else Word.FAILED
-
-
-def _expect_truth(findings: Findings, late: Said, operation: str, effects: list[str]) -> None:
+def _expect_truth(findings: Findings, late: Said, effects: list[str]) -> None:
     if late.word is Word.DONE:
-        findings.expect(
-            operation in effects, DEDUPED, f"the frozen node got a success, but {operation} was not applied"
-        )
+        findings.expect("a" in effects, DEDUPED, "the frozen node got a success, but a was not applied")
 
 
 Play = Callable[[Stage, Node, Standing], None]
 
 
 def _stand(setting: Setting, findings: Findings, play: Play, *, lane: str = "") -> None:
-    """Play it once for each step; or once, by the world's own means, where the handler has no steps."""
+    """Run ``play`` at each step, or once with ``World.frozen`` if the handler has no steps."""
     steps = steps_of(setting)
     if steps.number:
         for scene in each_step(setting, findings, lane=lane):
@@ -175,14 +157,13 @@ def _stand(setting: Setting, findings: Findings, play: Play, *, lane: str = "") 
                 scene.other,
                 Standing(scene.old.stepper.wake, scene.call, scene.patience_s, setting.bound_s),
             )
-            name_step(findings, scene.place)
         return
     with setting.stage() as stage, ExitStack() as freezing:
         old, other = stage.node(), stage.node()
         stage.claim(old, 1)
-        until_it_stands = freezing.enter_context(stage.world.frozen())
+        wait_until_frozen = freezing.enter_context(stage.world.frozen())
         call = old.start(token(1), "n1", stage.attempt("a", lane=lane))
-        until_it_stands()
+        wait_until_frozen()
         play(stage, other, Standing(freezing.close, call, steps.patience_s, setting.bound_s))
 
 

@@ -1,4 +1,4 @@
-"""One node of a cell: a handle on the world, on a thread and a loop of its own, as if it were a process."""
+"""A test node: a handler or resource with its own thread and event loop, standing in for a process."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import threading
 import traceback
 import warnings
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from enum import StrEnum
 from typing import Any, NamedTuple, cast
 
@@ -28,7 +29,7 @@ RESOURCE = "contract"
 
 
 class Word(StrEnum):
-    """What a node heard."""
+    """The outcome of a call."""
 
     DONE = "done"
     STALE = "STALE_LEADER"
@@ -70,36 +71,33 @@ _SILENCE = structlog.wrap_logger(None, processors=[_drop])
 
 
 class _Quiet(PythonResource):
-    """What a handler logs is dropped: it would say the same for every step, and most of it about faults made here."""
+    """Drops the handler's logs, which would repeat the injected faults at every step."""
 
     def _context(self, token: FencingToken, holder: str, attempt: Attempt, timeout_s: float) -> EffectContext:
         return dataclasses.replace(super()._context(token, holder, attempt, timeout_s), log=_SILENCE)
 
 
 class Call:
-    """One thing that a node was asked to do, on its thread."""
+    """A call running on a node's thread."""
 
     def __init__(self) -> None:
-        self._said: queue.SimpleQueue[Said] = queue.SimpleQueue()
-        self._heard: Said | None = None
+        self._said: Future[Said] = Future()
         self.settled = threading.Event()
-        """It has ended, or the node stands still in it."""
+        """Set when the call finishes or the node freezes in it."""
 
     def end(self, said: Said) -> None:
-        self._said.put(said)
+        self._said.set_result(said)
         self.settled.set()
 
     def wait(self, bound_s: float) -> Said:
-        if self._heard is None:
-            try:
-                self._heard = self._said.get(timeout=bound_s)
-            except queue.Empty:
-                return Said(Word.SILENT, why=f"within {bound_s:g} s")
-        return self._heard
+        try:
+            return self._said.result(bound_s)
+        except TimeoutError:
+            return Said(Word.SILENT, why=f"within {bound_s:g} s")
 
 
 class Node:
-    """Opens the handle that ``make`` gives. Everything of it happens on this node's thread."""
+    """Opens and uses the handle from ``make`` on a dedicated thread."""
 
     def __init__(
         self, make: Callable[[], NodeHandle], effect: str, guarantee: Guarantee, stepper: Stepper, bound_s: float
@@ -107,7 +105,7 @@ class Node:
         self.stepper = stepper
         self.is_handler = False
         self.hears_claims = True
-        """Whether the outside world is told who claims it."""
+        """Whether claims reach the external system."""
         self._make = make
         self._effect = effect
         self._guarantee = guarantee
@@ -116,8 +114,6 @@ class Node:
         self._jobs: queue.SimpleQueue[Callable[[asyncio.Runner], None] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._live, name="contract-node", daemon=True)
         self._thread.start()
-
-    # -- what it is asked for ------------------------------------------------------------------------
 
     def open(self) -> Said:
         return self._start(self._open, threads_too=True).wait(self._bound_s)
@@ -132,17 +128,16 @@ class Node:
         return self._start(lambda: self._execute(token, holder, attempt))
 
     def start_and_stop(self, token: FencingToken, holder: str, attempt: Attempt, stop_before: int) -> Call:
-        """As :meth:`start`, and wait until it stands before that step (``stepper.stopped``), or has ended without
-        coming to it, or has taken longer than the bound."""
+        """Start an attempt and wait until it freezes before step ``stop_before``, finishes or times out."""
         self.stepper.arm(stop_before)
         return self._start(lambda: self._execute(token, holder, attempt), threads_too=True)
 
     def query(self, attempt: Attempt) -> Said:
-        """DONE with the result where it was applied, FAILED where the answer is that nothing is known of it."""
+        """DONE with the result if the operation was applied, FAILED if it was not."""
         return self._start(lambda: self._query(attempt)).wait(self._bound_s)
 
     def close(self) -> None:
-        """Whatever stands is ended; what does not end is left behind, on a thread that holds up nobody."""
+        """Crash a frozen call and close the handle. A call that hangs is left on its daemon thread."""
         self.stepper.wake(Ended)
         self._start(self._close).wait(self._bound_s)
         self._jobs.put(None)
@@ -165,8 +160,8 @@ class Node:
         if not threads_too:
             self._jobs.put(job)
             return call
-        # Threads that the handle starts meanwhile are threads of this node. The hook is for the whole process, so it
-        # is there only while nobody else does anything: until the call has ended or stands.
+        # Trace threads that the handle starts. The hook is process-wide, so it is installed only until the call
+        # finishes or freezes; no other node runs meanwhile.
         before = threading.gettrace()
         threading.settrace(self.stepper.trace)
         try:
@@ -221,8 +216,7 @@ class Node:
 
 
 def _release(error: BaseException) -> None:
-    """What the frames hold, such as a connection with its lock, goes with a process that ends. A connection of sqlite3
-    is a cycle, which only the collector breaks."""
+    """Free the frames' connections and locks, as a crash would. sqlite3 connections need the cycle collector."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
         traceback.clear_frames(error.__traceback__)

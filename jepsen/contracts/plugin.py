@@ -1,7 +1,6 @@
-"""The pytest plugin: a fixture ``effect_contract``, and a marker of that name for one test a cell.
+"""The pytest plugin: the ``effect_contract`` fixture and marker.
 
-pytest loads it in every run where fencepost is installed, so nothing of fencepost is imported before a test
-asks for it.
+pytest loads it in every run, so the rest of fencepost is imported lazily.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def effect_contract(request: pytest.FixtureRequest) -> Callable[..., Report]:
-    """``fencepost.testing.effect_contract``, which fails the test where the declared guarantee is violated; with
-    ``complete=True`` also where a cell was not shown. The terminal's summary has a line for each report."""
+    """Run ``fencepost.testing.effect_contract`` and fail the test on a violation, or with ``complete=True`` on a cell
+    that was not shown. Each report adds a line to the terminal summary."""
 
     def run_and_check(make: Any, guarantee: Any, *, complete: bool = False, **options: Any) -> Report:
         from .run import effect_contract as run
@@ -57,8 +56,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def contract_cell(request: pytest.FixtureRequest) -> CellReport:
-    """One cell of the matrix that the test's marker asks for, as it was found to hold. Fails where it is violated;
-    skips, with the reason, where it is not shown or not promised."""
+    """One cell of the marker's matrix. Fails if it is violated; skips if it is not shown or not promised."""
     from .report import Verdict
     from .run import effect_contract as run
 
@@ -68,7 +66,6 @@ def contract_cell(request: pytest.FixtureRequest) -> CellReport:
     if cell.verdict is Verdict.VIOLATED:
         pytest.fail("\n".join([f"{report.subject}: {report.declared} was declared", *cell.lines()]), pytrace=False)
     if cell.verdict is not Verdict.HELD:
-        # Not promised, or not to be shown with this world: neither is a pass.
         pytest.skip(f"{cell.verdict}: {cell.note}")
     return cell
 
@@ -82,7 +79,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def _summaries(stats: dict[str, list[Any]]) -> Iterator[str]:
-    # They come with the tests' reports, so that runs that are spread over processes tell of them too.
+    # Read from the test reports, so that this also works with pytest-xdist.
     for report in (each for kind in ("passed", "failed") for each in stats.get(kind, [])):
         if getattr(report, "when", "") == "call":
             yield from (f"{text}" for name, text in report.user_properties if name == _NAME)

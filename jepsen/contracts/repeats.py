@@ -1,4 +1,4 @@
-"""Cells about one operation that comes more than once."""
+"""Cells for repeated operations."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def other_payload(setting: Setting, findings: Findings) -> None:
 
 
 def lost_outcome(setting: Setting, findings: Findings) -> None:
-    """Each leader does it, and dies before what it heard is in the log."""
+    """Each leader executes the operation and crashes before committing the outcome."""
     with setting.stage() as stage:
         first = stage.done(stage.node(), 1, "a")
         for term in (2, 3, 4):

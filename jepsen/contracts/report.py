@@ -1,4 +1,4 @@
-"""What a run of the contract kit has found: a line for each cell, and the strongest guarantee that was shown."""
+"""The result of a contract run: a verdict per cell, and the strongest guarantee shown."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ STRONGEST_FIRST = (Guarantee.FENCED, Guarantee.KEYED, Guarantee.NAKED)
 
 
 class Verdict(StrEnum):
-    """What became of one cell, by one guarantee."""
+    """The result of one cell for one guarantee."""
 
     HELD = "held"
     VIOLATED = "violated"
     NOT_SHOWN = "not shown"
-    """A means is missing that the cell needs. It counts for nothing."""
+    """The world lacks something that the cell needs. This is not a pass."""
     NOT_PROMISED = "not promised"
-    """The declared guarantee says nothing of it."""
+    """The guarantee does not cover the cell."""
 
 
 class ContractViolated(AssertionError):
@@ -27,23 +27,23 @@ class ContractViolated(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class CellReport:
-    """One fault, and what became of it."""
+    """The result of one cell."""
 
     cell: str
     """The cell's name: ``"stale-after-newer"``."""
     title: str
     verdict: Verdict
-    """By the declared guarantee."""
+    """For the declared guarantee."""
     seen: tuple[str, ...] = ()
-    """What was seen that must not be, a sentence each; empty unless violated."""
+    """One sentence per violation."""
     reproduce: str = ""
-    """The call that runs this and nothing else; empty unless violated."""
+    """The call that runs only this cell; empty unless violated."""
     rather: Guarantee | None = None
-    """The strongest guarantee that this cell leaves standing, where the declared one is violated."""
+    """If the declared guarantee is violated, the strongest one that this cell allows."""
     note: str = ""
-    """Why it was not shown or not promised, or how much of it was."""
+    """Why the cell was not shown or not promised, or how many steps were tested."""
     verdicts: tuple[tuple[Guarantee, Verdict], ...] = ()
-    """By each guarantee that could have been declared."""
+    """The verdict for every guarantee."""
 
     def by(self, guarantee: Guarantee) -> Verdict:
         return dict(self.verdicts)[guarantee]
@@ -60,13 +60,13 @@ class CellReport:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The whole matrix. ``str()`` of it is what a person reads."""
+    """The results of all cells. ``str()`` formats them for reading."""
 
     subject: str
     declared: Guarantee
     cells: tuple[CellReport, ...]
     cells_of_all: int = 0
-    """How many there are in the whole matrix; 0 if this is the whole."""
+    """The size of the full matrix if ``only`` was given, otherwise 0."""
 
     @property
     def violated(self) -> tuple[CellReport, ...]:
@@ -78,7 +78,7 @@ class Report:
 
     @property
     def shown(self) -> Guarantee | None:
-        """The strongest guarantee all of whose cells held. None: not even ``naked``."""
+        """The strongest guarantee whose cells all held, or None."""
         return self._strongest(Verdict.VIOLATED, Verdict.NOT_SHOWN)
 
     @property

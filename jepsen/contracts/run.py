@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import NamedTuple
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Guarantee
 from .cells import CELLS, Cell
+from .node import Node
 from .report import STRONGEST_FIRST, CellReport, Report, Verdict
 from .stage import ALL, Broken, Findings, Setting
 from .world import NotShown, World
@@ -39,14 +39,19 @@ def effect_contract(
     declared = _guarantee(guarantee)
     chosen = _chosen(only)
     setting = Setting(make, declared, steps_max, bound_s, patience_s)
-    subject, limits = _look(setting)
+    with setting.stage() as stage:
+        name = getattr(make, "__name__", "")
+        subject = type(stage.world).__name__ if name in ("", "<lambda>") else name
+        node = stage.node()
     call = f"effect_contract({subject}, {declared.value!r}"
     call += ", queryable=True" * queryable + ", ordered=True" * ordered
     reports = []
     for cell, step in chosen:
-        promised = set(cell.promised_by if _asked(cell, limits, queryable, ordered) else ())
-        placed = replace(setting, only_step=step)
-        reports.append(_report(cell, declared, promised, _why_not(cell, limits, declared), placed, call))
+        limit = _limit(cell, node)
+        undeclared = (cell.of_a_query and not queryable) or (cell.of_lanes and not ordered)
+        promised = set(() if limit or undeclared else cell.promised_by)
+        why_not = limit or _why_not(cell, declared)
+        reports.append(_report(cell, declared, promised, why_not, replace(setting, only_step=step), call))
     return Report(subject, declared, tuple(reports), 0 if only is None else len(CELLS))
 
 
@@ -70,54 +75,27 @@ def _chosen(only: Iterable[str] | None) -> list[tuple[Cell, int]]:
     return chosen
 
 
-class _Limits(NamedTuple):
-    """What the subject is, as far as it bounds what it can promise."""
-
-    is_handler: bool
-    hears_claims: bool
-
-    def reason(self, cell: Cell) -> str:
-        """Why it cannot promise a cell; empty if it can."""
-        if self.is_handler and cell.beyond_a_handler:
-            return cell.beyond_a_handler
-        return "" if self.hears_claims else cell.of_a_claim
+def _limit(cell: Cell, node: Node) -> str:
+    """Why this kind of handle cannot promise the cell; empty if it can."""
+    if node.is_handler and cell.beyond_a_handler:
+        return cell.beyond_a_handler
+    return "" if node.hears_claims else cell.of_a_claim
 
 
-def _look(setting: Setting) -> tuple[str, _Limits]:
-    """What the subject is called, and what bounds it."""
-    with setting.stage() as stage:
-        name = getattr(setting.make, "__name__", "")
-        node = stage.node()
-        limits = _Limits(node.is_handler, node.hears_claims)
-        return (type(stage.world).__name__ if name in ("", "<lambda>") else name), limits
-
-
-def _asked(cell: Cell, limits: _Limits, queryable: bool, ordered: bool) -> bool:
-    if cell.of_a_query and not queryable:
-        return False
-    if cell.of_lanes and not ordered:
-        return False
-    return not limits.reason(cell)
-
-
-def _why_not(cell: Cell, limits: _Limits, declared: Guarantee) -> str:
-    if limits.reason(cell):
-        return limits.reason(cell)
+def _why_not(cell: Cell, declared: Guarantee) -> str:
     if declared not in cell.promised_by:
         return f"by {declared}"
-    return "no query is declared" if cell.of_a_query else "no order of lanes is declared"
+    return "no query is declared" if cell.of_a_query else "no lane order is declared"
 
 
 def _report(
     cell: Cell, declared: Guarantee, promised: set[Guarantee], why_not: str, setting: Setting, call: str
 ) -> CellReport:
-    if not promised:
-        nobody = tuple((each, Verdict.NOT_PROMISED) for each in STRONGEST_FIRST)
-        return CellReport(cell.name, cell.title, Verdict.NOT_PROMISED, note=why_not, verdicts=nobody)
     findings = Findings()
     shown = True
     try:
-        cell.play(setting, findings)
+        if promised:
+            cell.play(setting, findings)
     except NotShown as error:
         shown, findings.note = False, f"{error}"
     except Broken as error:

@@ -1,4 +1,4 @@
-"""What a cell is played on: fresh worlds with nodes in them, and a place to put down what is wrong."""
+"""The fixtures of a cell: fresh worlds, their nodes, and the findings."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ LANE = "lane"
 
 
 class Broken(Exception):
-    """What every guarantee takes for granted did not happen: the cell cannot be played."""
+    """A call failed without an injected fault, so the cell cannot run."""
 
 
 class Findings:
-    """What is wrong, and by which guarantees it is wrong."""
+    """Violations, each with the guarantees that it breaks."""
 
     def __init__(self) -> None:
         self.wrong: list[tuple[frozenset[Guarantee], str]] = []
@@ -40,7 +40,7 @@ class Findings:
             self.wrong.append((guarantees, sentence))
 
     def expect_effects(self, guarantees: frozenset[Guarantee], effects: Sequence[str], *allowed: Sequence[str]) -> None:
-        """That what took effect, in order, is one of ``allowed``."""
+        """Expect the sequence of effects to be one of ``allowed``."""
         ways = " or ".join(shown(way) for way in allowed)
         self.expect(
             list(effects) in [list(way) for way in allowed],
@@ -54,7 +54,7 @@ class Findings:
             self.expect(times == 1, guarantees, f"{operation} took effect {count(times)}: {shown(effects)}")
 
     def expect_word(self, guarantees: frozenset[Guarantee], said: Said, who: str, *allowed: Word) -> None:
-        self.expect(said.word in allowed, guarantees, f"{who} heard {said}, expected {' or '.join(allowed)}")
+        self.expect(said.word in allowed, guarantees, f"{who} got {said}, expected {' or '.join(allowed)}")
 
 
 def shown(effects: Sequence[str]) -> str:
@@ -71,7 +71,7 @@ def token(term: int, incarnation: int = 1) -> FencingToken:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """How a matrix is run."""
+    """The options of a run."""
 
     make: Callable[[], World]
     guarantee: Guarantee
@@ -82,7 +82,7 @@ class Setting:
 
     @contextmanager
     def stage(self) -> Iterator[Stage]:
-        """A fresh world; it and its nodes are gone afterwards."""
+        """A fresh world, closed with its nodes on exit."""
         with ExitStack() as after:
             world = self.make()
             after.callback(world.close)
@@ -98,7 +98,7 @@ class Stage:
         self._after = after
 
     def node(self, make: Callable[[], NodeHandle] | None = None) -> Node:
-        """Another node, opened."""
+        """Open a new node."""
         node = Node(
             make or self.world.node,
             self.world.effect,
@@ -115,7 +115,7 @@ class Stage:
     def effects(self) -> list[str]:
         found: Any = self.world.effects()
         if inspect.isawaitable(found):
-            with ThreadPoolExecutor(1) as thread:  # The caller may stand in a loop of its own.
+            with ThreadPoolExecutor(1) as thread:  # The caller may be inside an event loop.
                 found = thread.submit(asyncio.run, _awaited(found)).result()
         return list(found)
 
@@ -132,17 +132,18 @@ class Stage:
         return node.execute(token(term), holder or f"n{term}", attempt)
 
     def done(self, node: Node, term: int, operation: str, index: int = 1, *, holder: str = "", **rest: Any) -> Said:
-        """What has to succeed for the cell to be about anything. Raises :class:`Broken`."""
+        """Run an attempt that must succeed. Raises :class:`Broken`."""
         said = self.run(node, term, operation, index, holder=holder, **rest)
-        if said.word is not Word.DONE:
-            raise Broken(f"{operation} under token {token(term)} failed although no fault was injected: {said}")
-        return said
+        return require_done(said, f"{operation} under token {token(term)}")
 
-    def claim(self, node: Node, term: int, holder: str = "") -> Said:
-        said = node.claim(token(term), holder or f"n{term}")
-        if said.word is not Word.DONE:
-            raise Broken(f"the claim of token {token(term)} failed although no fault was injected: {said}")
-        return said
+    def claim(self, node: Node, term: int, holder: str = "") -> None:
+        require_done(node.claim(token(term), holder or f"n{term}"), f"the claim of token {token(term)}")
+
+
+def require_done(said: Said, what: str) -> Said:
+    if said.word is not Word.DONE:
+        raise Broken(f"{what} failed although no fault was injected: {said}")
+    return said
 
 
 async def _awaited(found: Any) -> Any:

@@ -1,9 +1,10 @@
-"""What others do while a node stands, and how it is let go on."""
+"""Runs other nodes while one is frozen, then resumes it."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from .node import Call, Said, Word
@@ -12,38 +13,28 @@ Script = Callable[[], list[Said]]
 T = TypeVar("T")
 
 
+@dataclass
 class Standing:
-    """A node that stands still in a call, and how it is let go on; with ``if_needed``, only if others cannot do
-    without."""
+    """A node frozen in ``call``. With ``if_needed`` it is resumed only if it blocks the others."""
 
-    def __init__(
-        self,
-        go_on: Callable[[], object],
-        call: Call,
-        patience_s: float,
-        bound_s: float,
-        *,
-        if_needed: bool = False,
-    ) -> None:
-        self._patience_s = patience_s
-        self._bound_s = bound_s
-        self._go_on = go_on
-        self._call = call
-        self._if_needed = if_needed
+    resume: Callable[[], object]
+    call: Call
+    patience_s: float
+    bound_s: float
+    if_needed: bool = False
 
     def while_standing(self, script: Script) -> tuple[list[Said], Said]:
-        """What ``script`` heard, in the end, and what the node heard when it had gone on.
+        """Run ``script`` and return its outcomes and the frozen call's outcome.
 
-        The script is given a while to come to its end. Then the node goes on in any case; whoever was turned away
-        because of it tries once more.
+        The node resumes after at most ``patience_s``. A script that failed is then retried once.
         """
         running = Aside(script)
-        said = running.wait(self._patience_s)
-        if self._if_needed and said is not None and _all_done(said):
+        said = running.wait(self.patience_s)
+        if self.if_needed and said is not None and _all_done(said):
             return said, Said(Word.ENDED)
-        self._go_on()
-        late = self._call.wait(self._bound_s)
-        said = running.wait(self._bound_s * 3)
+        self.resume()
+        late = self.call.wait(self.bound_s)
+        said = running.wait(self.bound_s * 3)
         if said is None:
             return [Said(Word.SILENT, why="it never finished")], late
         return (said if _all_done(said) else script()), late
@@ -54,7 +45,7 @@ def _all_done(said: list[Said]) -> bool:
 
 
 class Aside(Generic[T]):
-    """Something on a thread of its own."""
+    """Runs a function on a daemon thread."""
 
     def __init__(self, work: Callable[[], T]) -> None:
         self._work = work
@@ -70,7 +61,7 @@ class Aside(Generic[T]):
             self._error = error
 
     def wait(self, bound_s: float) -> T | None:
-        """What it gave; None if it has not come to its end. Raises what it raised."""
+        """Return the result, or None on timeout. Re-raises the function's exception."""
         self._thread.join(bound_s)
         if self._error is not None:
             raise self._error

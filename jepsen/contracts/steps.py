@@ -1,7 +1,7 @@
-"""Stops a node between two lines of its own code, as a frozen process is stopped, and lets it go on or ends it there.
+"""Freezes a node between two lines of the user's code, then resumes or crashes it.
 
-Every fault that lies between a check and a write is one of these places, so they are gone through one after the other.
-The lines are Python's trace events: what one line does is one step, and so is a whole transaction in a server.
+Trying every line finds races between a check and a write. A step is one line trace event, so a transaction that runs
+entirely in a server is a single step.
 """
 
 from __future__ import annotations
@@ -24,21 +24,15 @@ _OURS = tuple(os.path.realpath(each) + os.sep for each in Path(__file__).parents
 
 
 class Ended(BaseException):
-    """The node is ended where it stands. No ``except Exception`` catches it."""
+    """Simulates a crash. ``except Exception`` does not catch it."""
 
 
 class Files:
-    """Whose lines are steps: the user's own, and those of ``besides``."""
+    """The files whose lines count as steps: the user's code and ``besides``."""
 
     def __init__(self, besides: Iterable[Path | str]) -> None:
         self._besides = tuple(os.path.realpath(each) for each in besides)
-        self._known: dict[str, bool] = {}
-
-    def hold(self, file: str) -> bool:
-        found = self._known.get(file)
-        if found is None:
-            found = self._known[file] = self._judge(file)
-        return found
+        self.hold = cache(self._judge)
 
     def _judge(self, file: str) -> bool:
         if file.startswith("<"):
@@ -51,13 +45,13 @@ class Files:
 
 @cache
 def _exits(code: CodeType) -> frozenset[int]:
-    """Where the code leaves a ``with``, as offsets: ``__exit__(None, None, None)`` is called from there."""
+    """Bytecode offsets at which a ``with`` block calls ``__exit__(None, None, None)``."""
     steps = [each for each in dis.get_instructions(code) if each.opname not in ("CACHE", "PRECALL")]
     found = set()
     for place in range(len(steps) - 3):
         nones, call = steps[place : place + 3], steps[place + 3]
         if call.opname == "CALL" and all(each.opname == "LOAD_CONST" and each.argval is None for each in nones):
-            # What is returned is put out of the way before, and the line begins there.
+            # With a ``return``, the line starts earlier, where the value is saved.
             found |= {each.offset for each in (steps[max(0, place - 2) : place + 1])}
     return frozenset(found)
 
@@ -71,23 +65,18 @@ class Stepper:
         self._go = threading.Event()
         self._armed = False
         self._stop_before = 0
-        self._stopped = False
+        self.stopped = False
         self._error: type[BaseException] | None = None
         self.steps = 0
         self.place = ""
-        """Where it stands, ``file:line``."""
+        """Where the node is frozen, as ``file:line``."""
         self.may_end = True
-        """Whether it can be given an error there. Not on the way out of a ``with``: its ``__exit__`` would be passed
-        over, which neither an error nor a crash does: the one goes through it, and after the other locks are free."""
+        """False while leaving a ``with``: an error would skip ``__exit__`` and leak locks, which no real fault does."""
         self.halted = threading.Event()
-        """Set when it stands; whoever waits for that puts an event of his own here."""
-
-    @property
-    def stopped(self) -> bool:
-        return self._stopped
+        """Set when the node freezes. A waiter may substitute its own event."""
 
     def arm(self, stop_before: int = 0) -> None:
-        """Count from here; stand still before step ``stop_before`` (0: before none)."""
+        """Restart the count, and freeze before step ``stop_before`` (0: never)."""
         with self._lock:
             self.steps, self._stop_before, self._armed = 0, stop_before, True
 
@@ -96,10 +85,10 @@ class Stepper:
             self._armed = False
 
     def wake(self, error: type[BaseException] | None = None) -> None:
-        """Let it go on; with ``error`` it gets that instead of its next step. Nothing if it does not stand."""
+        """Resume a frozen node, raising ``error`` in it if given."""
         with self._lock:
             self._armed = False
-            self._error = error if self._stopped else None
+            self._error = error if self.stopped else None
         self._go.set()
 
     def trace(self, frame: FrameType, event: str, argument: Any) -> Any:
@@ -115,16 +104,16 @@ class Stepper:
         with self._lock:
             if not self._armed:
                 return
-            if not self._stopped:
+            if not self.stopped:
                 self.steps += 1
                 if self.steps == self._stop_before:
-                    self._stopped = True
+                    self.stopped = True
                     self.may_end = frame.f_lasti not in _exits(frame.f_code)
                     self.place = f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
                     self.halted.set()
-            stopped = self._stopped
+            stopped = self.stopped
         if stopped:
-            # Every thread of a frozen process stands, each before its next step.
+            # All threads of the node freeze, each before its next step.
             self._go.wait()
             if self._error is not None:
                 raise self._error

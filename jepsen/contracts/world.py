@@ -1,4 +1,4 @@
-"""What a user supplies: a world, nodes that reach into it, and a look at what took effect there."""
+"""The interface that users implement to test a handler or resource."""
 
 from __future__ import annotations
 
@@ -23,73 +23,72 @@ class ClaimedEffect:
 
 
 NodeHandle = Resource | ClaimedEffect | PythonEffect | Handler
-"""A resource; or a handler, alone, as a ``PythonEffect`` that names its query too, or with a claim hook."""
+"""A resource, a plain handler, a ``PythonEffect`` (which can have a query), or a handler with a claim hook."""
 
 
 class NotShown(Exception):
-    """A cell cannot be shown here, and the text says why. A world's own methods may raise it too."""
+    """A cell cannot be tested, for the reason in the message. Methods of a :class:`World` may raise it."""
 
 
 class World(ABC):
-    """The outside thing that effects are carried out against, new and empty for each cell.
+    """The external system under test. Each cell gets a new, empty one.
 
-    Two methods are needed. Each of the others gives the kit one more means; where it is left out, the cells that
-    need it are reported as not shown, never as held.
+    :meth:`node` and :meth:`effects` are required. Cells that need a missing optional method are reported as not shown.
     """
 
     payload: Any = b'{"cents":1}'
-    """What effects are carried out with: bytes, or what is made JSON of."""
+    """A valid payload: bytes or a JSON-serializable value."""
     other_payload: Any = b'{"cents":2}'
-    """Another one, which is accepted as well."""
+    """A different valid payload."""
     refused_payload: Any = None
-    """One that is refused for good, before anything takes effect. None: there is none."""
+    """A payload that is permanently rejected without any effect, if there is one."""
     effect: str = "effect"
-    """The name of the effect, where :meth:`node` gives a resource."""
+    """The effect name, if :meth:`node` returns a resource."""
     steps_in: Sequence[Path | str] = ()
-    """Files and folders whose lines count as steps, besides the user's own: those that are neither Python's nor
-    installed nor fencepost's."""
+    """Extra paths whose lines count as steps. The default excludes Python, installed packages and fencepost."""
 
     @abstractmethod
     def node(self) -> NodeHandle:
-        """Another node's handle on this world. Called several times; what it gives may share nothing but the world.
+        """Return a new node's handler or resource. Nodes must share nothing except the external system.
 
-        A resource is opened, used and closed on one thread with a loop of its own. So is a handler that is
-        ``async``; a plain one is called on threads, as a node does it.
+        A resource or async handler runs on its own thread and event loop. A synchronous handler runs on worker threads,
+        as in a real node.
         """
 
     @abstractmethod
     def effects(self) -> Sequence[str]:
-        """Operation ids in the order in which their effects took place, one for each effect: what was done, and not
-        what the handler has written down about it."""
+        """Return the operation id of each effect, in order. Read the real effects, not the deduplication records."""
 
     def close(self) -> None:  # noqa: B027 - most worlds have nothing to close
-        """The world is not needed any more."""
+        """Release the world's resources."""
 
     def foreign(self) -> NodeHandle:
-        """A node of another cluster, on the same resource of this world."""
+        """Return a node of another cluster that uses the same resource."""
         raise NotShown("the world has no foreign(), which makes a node of another cluster")
 
     def save(self) -> Any:
-        """A copy of the world as it is now, as a backup would be."""
-        raise NotShown("the world has no save() and restore(), which put it back to an old copy")
+        """Return a backup of the current state."""
+        raise NotShown("the world has no save() and restore(), which simulate restoring a backup")
 
     def restore(self, copy: Any) -> None:
-        """Put the world back to what :meth:`save` gave, beneath the nodes that are open."""
-        raise NotShown("the world has no restore(), which puts it back to an old copy")
+        """Restore a backup from :meth:`save` while the nodes stay open."""
+        raise NotShown("the world has no restore(), which restores a backup")
 
     def lost_answer(self) -> AbstractContextManager[None]:
-        """While it is entered, whatever is sent takes effect and its answer gets lost."""
-        raise NotShown("the world has no lost_answer(), which lets an effect take place and its answer get lost")
+        """A context in which requests are applied but their responses are lost."""
+        raise NotShown("the world has no lost_answer(), which applies an effect and drops the response")
 
     def crash_before(self) -> AbstractContextManager[None]:
-        """While it is entered, whoever carries out an effect is ended just before it. At exit all is up again."""
+        """A context in which the executor crashes just before the effect. It must be running again on exit."""
         raise NotShown("the world has no crash_before(), and the handler has no steps of its own")
 
     def crash_after(self) -> AbstractContextManager[None]:
-        """While it is entered, whoever carries out an effect is ended just after it. At exit all is up again."""
+        """A context in which the executor crashes just after the effect. It must be running again on exit."""
         raise NotShown("the world has no crash_after(), and the handler has no steps of its own")
 
     def frozen(self) -> AbstractContextManager[Callable[[], None]]:
-        """While it is entered, the first that is sent stands still before its effect, and goes on at exit. What it
-        gives is called to wait until that one stands. What is sent by others is carried out."""
+        """A context that holds the first request before its effect and releases it on exit. Other requests proceed.
+
+        Yields a function that waits until the request is held.
+        """
         raise NotShown("the world has no frozen(), and the handler has no steps of its own")

@@ -121,7 +121,7 @@ def test_the_violated_cell_says_what_was_seen_and_how_to_see_it_again() -> None:
     good, bad = report.cells
     assert (good.verdict, good.seen, good.reproduce) == (Verdict.HELD, (), "")
     assert bad.verdict is Verdict.VIOLATED
-    assert bad.seen[0] == "token 1.1 after 1.2 heard done, expected STALE_LEADER"
+    assert bad.seen[0] == "token 1.1 after 1.2 got done, expected STALE_LEADER"
     assert bad.reproduce == "effect_contract(ledger_world, 'fenced', only=[\"stale-after-newer\"])"
     assert bad.rather == "keyed"
     assert report.cell("stale-after-newer") is bad
