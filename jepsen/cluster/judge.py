@@ -1,4 +1,4 @@
-"""The verdict over a run, from what the resources and the logs of the nodes say themselves."""
+"""Checks a real cluster's run against the nodes' logs and the resources' records."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ LOGS = "logs agree"
 AUDIT = "fence tables"
 F5, F7, F8 = (each.name for each in (TokenElected, FirstResult, MarkDurable))
 SENTENCES_MAX = 20
-"""Of each check; more are counted."""
+"""Messages kept per check; the rest are only counted."""
 
 
 @dataclass(slots=True)
 class Verdict:
-    """What was found, by check: sentences. ``counts`` how often."""
+    """Violation messages and counts, by check."""
 
     violations: dict[str, list[str]] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
@@ -52,7 +52,7 @@ class Verdict:
 
 
 def judge(evidence: Evidence) -> Verdict:
-    """Everything that has to hold when all commands have ended."""
+    """Run all checks. Every command must have finished."""
     verdict = Verdict()
     for sentence in evidence.disagreements:
         verdict.found(LOGS, sentence)
@@ -142,7 +142,7 @@ def _effect_ids(record: ResourceRecord) -> Iterator[str]:
 
 
 def _results(verdict: Verdict, record: ResourceRecord, operations: Mapping[str, Operation]) -> None:
-    """What stands in the log as the result of a command is what its resource gave first."""
+    """The result in the log is the first one that the resource returned."""
     first: dict[str, bytes] = {}
     for noted in record.ledger.operations:
         first.setdefault(noted.operation_id, noted.result)
@@ -150,14 +150,12 @@ def _results(verdict: Verdict, record: ResourceRecord, operations: Mapping[str, 
         first.setdefault(call.operation_id, call.result)
     for name, result in first.items():
         operation = operations.get(name)
-        succeeded = operation is not None and operation.state is OperationState.SUCCEEDED
-        if operation is not None and succeeded and not same_result(operation.result, result):
+        if operation and operation.state is OperationState.SUCCEEDED and not same_result(operation.result, result):
             verdict.found(F7, f"{name} has the result {operation.result!r} in the log, and was given {result!r}")
 
 
 def _marks_fell(evidence: Evidence) -> Iterator[str]:
-    """The fence as it was read during the run, restarts of its server included: it never goes back, and is never
-    below what had been let in before it was asked for."""
+    """Sampled fences never decrease, even across server restarts, nor fall below an accepted token."""
     highest: dict[str, FencingToken] = {}
     for sample in evidence.samples:
         before = max(highest.get(sample.resource, sample.at_least), sample.at_least)

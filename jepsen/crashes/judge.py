@@ -1,6 +1,6 @@
-"""Whether what a crash left is what was promised: everything acknowledged, and nothing that was never done.
+"""Checks that a crash preserved everything acknowledged and invented nothing.
 
-Behind the last acknowledgement only the step under way may be there, as a whole or not at all.
+Beyond the last acknowledgement only the step in progress may be present, completely or not at all.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ class Opened(NamedTuple):
 
 
 class Known(NamedTuple):
-    """What a judge knows of a life that was cut off."""
+    """What to expect from an interrupted run."""
 
     possible: tuple[State, ...]
     """The states that may be found, the earliest first."""
     instance_id: str = ""
-    """As the first opening told it; empty: it has not."""
+    """Empty until the first open is acknowledged."""
     more_openings: int = 0
     """How many openings may have been cut off since."""
 
@@ -68,7 +68,7 @@ def opened(disk: Disk, root: Path, entropy: Callable[[int], bytes] | None = None
 
 
 def judge(disk: Disk, root: Path, known: Known) -> list[str]:
-    """Open what is left, which repairs it, and say what is wrong; nothing is wrong if that is empty."""
+    """Recover the directory and return the problems found."""
     try:
         with opened(disk, root) as found:
             _, problems = match(found, known)
@@ -82,9 +82,9 @@ def refusal(error: FencepostError) -> str:
 
 
 def match(found: Opened, known: Known) -> tuple[int, list[str]]:
-    """Which of the possible states was found, or what is wrong where it is none of them.
+    """The index of the matching state, or the problems if none matches.
 
-    The last one that it can be: a write that only gives up entries is not seen before they are gone.
+    Prefers the latest match, because a compaction is invisible until its entries are deleted.
     """
     reasons: list[str] = []
     for number in reversed(range(len(known.possible))):
@@ -96,20 +96,17 @@ def match(found: Opened, known: Known) -> tuple[int, list[str]]:
 
 
 def difference(found: Opened, state: State, known: Known) -> str:
-    """In what the opened files are not this state; empty where they are."""
-    return (
-        _named("log", log_difference(found, state))
-        or _named("snapshots", _snapshot_difference(found, state))
-        or _named("identity", _identity_difference(found, state, known))
-    )
-
-
-def _named(what: str, reason: str) -> str:
-    return f"{what}: {reason}" if reason else ""
+    """How the files differ from ``state``; empty if they match."""
+    if reason := log_difference(found, state):
+        return f"log: {reason}"
+    if reason := _snapshot_difference(found, state):
+        return f"snapshots: {reason}"
+    reason = _identity_difference(found, state, known)
+    return reason and f"identity: {reason}"
 
 
 def log_difference(found: Opened, state: State) -> str:
-    """In what a log is not this one; compacted entries may be there or not."""
+    """How the log differs from ``state``. Compacted entries may still be present."""
     log = found.recovered
     previous = log.previous_index
     if log.hard_state != state.hard_state:
@@ -152,7 +149,7 @@ def _identity_difference(found: Opened, state: State, known: Known) -> str:
 
 
 def leftovers(disk: Disk, root: Path) -> list[str]:
-    """What an opening has to clear away and has not."""
+    """Temporary files that recovery failed to remove."""
     left: list[str] = []
     for folder in (root, root / "log", root / "snapshots"):
         left += [f"{folder / name} is left" for name in sorted(disk.list_directory(folder)) if name.endswith(TEMPORARY)]
@@ -160,7 +157,7 @@ def leftovers(disk: Disk, root: Path) -> list[str]:
 
 
 def judge_resource(path: Path, known: Known, entries: list[Entry]) -> list[str]:
-    """The ledger against the life, and against the outcomes that the log has."""
+    """Compare the resource's ledger with the plan and the logged outcomes."""
     ledger = read_ledger(path)
     executed = tuple(operation.operation_id for operation in ledger.operations)
     fence = max((stored.token for stored in ledger.fences), default=State().token)

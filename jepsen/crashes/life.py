@@ -1,4 +1,4 @@
-"""Living a plan: the real stores on a disk, and one acknowledgement for each thing that is durable."""
+"""Executes a plan on the real stores, acknowledging each durable step."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ from .plan import (
 )
 
 SEGMENT_BYTES = 2500
-"""Three or four records: a life of a few steps rolls."""
+"""Three or four records, so that short runs roll segments."""
 
 NEVER_S = 1e6
 
 AHEAD_BYTES = 1024
-"""So much is written in advance, and not a mebibyte: every state of the disk is a copy of it."""
+"""Preallocation is small because every crash state copies it."""
 
 RESERVE_BYTES = 1024
 
@@ -65,14 +65,13 @@ def little_in_advance() -> Iterator[None]:
 
 
 Acknowledge = Callable[[int, str], None]
-"""Takes how many things have been acknowledged, and what the last one is."""
+"""Called with the number of acknowledgements and a description of the last."""
 
 
 class Life:
-    """One run of a plan. ``resource`` is None where there is no place for a real file.
+    """One run of a plan. ``resource`` is None on a simulated disk.
 
-    ``threaded``: the log is written by its own thread, as in a node; otherwise it is driven by steps,
-    and the whole life is one thread's and always the same.
+    With ``threaded`` the log has a writer thread, as in a node; otherwise the run is deterministic.
     """
 
     def __init__(
@@ -144,7 +143,6 @@ class Life:
         self._store, _ = FileLogStore.open(self._directory, segment_bytes=SEGMENT_BYTES, seal_after_s=NEVER_S)
         self._snapshots = FileSnapshotStore.open(self._directory)
         self._sequence = 0
-        self._first = 0
         self._ended: SimpleQueue[int | StorageError] = SimpleQueue()
         begin = self._store.start if self._threaded else self._store.start_stepped
         begin(self._on_durable, self._ended.put)

@@ -1,11 +1,8 @@
-"""What must hold of a simulated cluster, checked after every event.
+"""Invariants of a simulated cluster, checked after every event.
 
-    properties = all_properties(world)      # before the nodes are started
-    ...
-    final_scan(world)                       # when everything was healed and is at rest
-
-Properties judge by what can be seen from outside: what was written and synced, what was sent, what was decided
-at resources, what clients heard. They do not ask a core whether it is right.
+Call ``all_properties(world)`` before starting the nodes, and ``final_scan(world)`` once the cluster is healed and idle.
+Properties check observable behavior (writes, syncs, messages, resource calls, client responses) instead of trusting the
+core's own view.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""What a client was told is committed stays in every later leader's log, with the same bytes, and is on every node in
-the end; and what it was told came of it is what came of it (docs/lifecycle.md)."""
+"""An acknowledged entry is in every later leader's log and finally on every node, and a reported outcome never changes
+(docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _KINDS = {Kind.SUBMIT: int(EntryKind.OUTBOX), Kind.PROPOSE: int(EntryKind.EMBEDD
 
 
 class Promise(NamedTuple):
-    """Something that a client was told."""
+    """An acknowledgement that ``node`` sent to a client."""
 
     client: str
     what: str
@@ -25,8 +25,6 @@ class Promise(NamedTuple):
     data: bytes
     answer: Answer
     node: str
-    """Who said it."""
-    time_ns: int
 
 
 class Acknowledged(Property):
@@ -35,7 +33,7 @@ class Acknowledged(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self.promises: dict[int, Promise] = {}
-        """By index: the first one about it."""
+        """The first acknowledgement of each index."""
         self._outcomes: dict[str, Promise] = {}
         """By operation id: the first answer that says how it ended."""
 
@@ -43,15 +41,8 @@ class Acknowledged(Property):
         if not isinstance(answer, Answer) or not _claims_committed(invocation, answer):
             return
         job = invocation.job
-        promise = Promise(
-            job.client,
-            job.name,
-            _KINDS[job.kind],
-            job.data,
-            answer,
-            f"{invocation.node}/{invocation.boot}",
-            self.ledger.now_ns,
-        )
+        node = f"{invocation.node}/{invocation.boot}"
+        promise = Promise(job.client, job.name, _KINDS[job.kind], job.data, answer, node)
         self._check_committed(promise)
         known = self.promises.setdefault(answer.index, promise)
         if known.data != promise.data:
@@ -72,34 +63,32 @@ class Acknowledged(Property):
             raise self.broken(f"{_text(promise)}; committed there is {entry}")
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
-        image, ledger = node.asked, self.ledger
+        ledger = self.ledger
         if ledger.quorum_lost:
             return
         for index, promise in self.promises.items():
-            if index <= max(image.previous_index, ledger.base):
-                continue
-            place = index - image.previous_index - 1
-            if place < len(image.entries) and image.entries[place].data == promise.data:
-                continue
-            if ledger.committed_in[index - ledger.base - 1] >= leadership.term:
-                continue  # Late votes may make a leader of a term that is over; it owes nothing to later ones.
-            raise self.broken(f"{node} leads term {leadership.term} without index {index}: {_text(promise)}")
+            # Late votes can elect a leader of a past term, which need not hold later commits.
+            if self._lacks(node, promise) and ledger.committed_in[index - ledger.base - 1] < leadership.term:
+                raise self.broken(f"{node} leads term {leadership.term} without index {index}: {_text(promise)}")
+
+    def _lacks(self, node: ObservedNode, promise: Promise) -> bool:
+        index = promise.answer.index
+        if index <= max(node.asked.previous_index, self.ledger.base):
+            return False  # Covered by a snapshot, whose state is compared as a whole.
+        held = node.asked.slice(index, index)
+        return not held or held[0].data != promise.data
 
     def finished(self) -> None:
         replay = self.ledger.reference.at_end()
         for index, promise in self.promises.items():
             self._check_committed(promise)
             for node in self.ledger.members():
-                image = node.asked
-                if index <= max(image.previous_index, self.ledger.base):
-                    continue  # In a snapshot there, whose state is compared as a whole.
-                place = index - image.previous_index - 1
-                if place >= len(image.entries) or image.entries[place].data != promise.data:
+                if self._lacks(node, promise):
                     raise self.broken(f"{node} does not have index {index} in the end: {_text(promise)}")
         for operation_id, promise in self._outcomes.items():
             operation = replay.machine.operations.get(operation_id)
             if operation is None and replay.machine.forgotten:
-                continue  # It has ended, and that was told; what may be forgotten is judged elsewhere.
+                continue  # Another property checks retention.
             if operation is None or (operation.state, operation.result) != (
                 promise.answer.state,
                 promise.answer.result,
@@ -108,8 +97,7 @@ class Acknowledged(Property):
 
 
 def _claims_committed(invocation: Invocation, answer: Answer) -> bool:
-    """An index in an answer is that of a committed entry, but where the client wants to hear of less. One that was
-    refused because its id belongs to another command names the index of that one."""
+    """Whether the answer says that the job is committed. An id conflict carries the other command's index."""
     if not answer.index:
         if answer.status == AnswerStatus.DONE:
             raise AssertionError(f"{invocation} is answered as done, without an index: {answer}")

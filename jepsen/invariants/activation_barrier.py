@@ -1,7 +1,7 @@
-"""Nothing outside is touched before a leader knows and holds everything (docs/lifecycle.md).
+"""A leader calls resources only after activation (docs/lifecycle.md).
 
-No call in a term before its no-op is applied by the node that calls; no effect before the claim was granted at
-that resource and the take-over there is applied (S54), and none that leaves after the node has stopped leading.
+Any call requires the term's no-op to be applied. An effect also requires a granted claim and an applied activation, and
+must be sent while the node leads.
 """
 
 from __future__ import annotations

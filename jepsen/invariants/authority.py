@@ -1,7 +1,6 @@
-"""A leader that has not been followed by a quorum for an election timeout sends nothing that renews a follower
-(thesis section 6.2; S30).
+"""A leader without quorum contact for an election timeout stops sending heartbeats (thesis section 6.2).
 
-Judged by what was answered: of each peer, when the newest message was *sent* that it has answered in this term.
+Contact with a peer dates from when the newest message that it answered in this term was sent.
 """
 
 from __future__ import annotations

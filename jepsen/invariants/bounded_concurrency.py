@@ -1,4 +1,4 @@
-"""No node has more effects under way at a resource than that takes (docs/lifecycle.md)."""
+"""No node exceeds a resource's concurrency limit (docs/lifecycle.md)."""
 
 from __future__ import annotations
 

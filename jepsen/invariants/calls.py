@@ -1,4 +1,4 @@
-"""What a resource's own record says, call by call: the words that the properties of resources share."""
+"""Helpers for reading a resource's record of calls."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from ..sim.resource import AttemptRecord, ResourceCall
 
 
 def accepted(call: ResourceCall) -> bool:
-    """Whether the token of a call was let in: of a claim or of effects, not of a question."""
+    """Whether a claim or an execution passed the fence."""
     return not call.only_asks and call.decision == "accepted"
 
 
 def effects_of(call: ResourceCall) -> Iterator[AttemptRecord]:
-    """The attempts of a call that took effect, and not those whose effect had taken place before."""
+    """The attempts that took effect in this call, excluding replays."""
     for attempt in call.attempts:
         outcome = attempt.outcome
         if outcome is not None and outcome.status == AttemptStatus.SUCCEEDED and not outcome.replayed:

@@ -1,14 +1,13 @@
-"""What is committed stays committed: no disk that held it loses it, and a quorum goes on holding it (S13, S14, S17).
+"""Committed entries stay on every disk that held them, and on a quorum.
 
-Excepted by declaration: disks of a minority that were lost, put back to an older state, or damaged. With the
-disks of a majority gone, nothing is promised.
+Disks declared lost, restored or damaged are exempt. Nothing is promised once they are a majority.
 """
 
 from __future__ import annotations
 
 from ...raft.core.events import Persist
 from .image import LogImage
-from .ledger import lacking
+from .ledger import all_voters, lacking
 from .observed import ObservedNode
 from .property import DiskFate, Property
 
@@ -43,9 +42,9 @@ class CommittedForEver(Property):
         if commit is None:
             return
         changed = [name for name, other in self.ledger.nodes.items() if other.lost is not None or other is node]
-        whole = [name for name in self._voters() if name not in changed]
+        whole = [name for name in all_voters(commit.configuration) if name not in changed]
         if lacking(commit.configuration, whole):
-            # Whoever is left is no quorum: another one might be made of disks that know nothing.
+            # The intact disks are not a quorum, so a quorum may form without the entry.
             self.ledger.quorum_lost = True
 
     def _check_gone(self, node: ObservedNode, first: int, does: str) -> None:
@@ -59,13 +58,8 @@ class CommittedForEver(Property):
                     f"the disk of {node} {does} {entry}, which is committed, with its log from {first} on"
                 )
 
-    def _voters(self) -> list[str]:
-        commit = self.ledger.commit
-        assert commit is not None
-        return sorted({*commit.configuration.voters, *commit.configuration.outgoing})
-
     def _count(self, name: str) -> None:
-        """The newest commit is on a quorum still, and with log matching everything before it."""
+        """The newest commit is still on a quorum; by log matching, so are all earlier ones."""
         commit = self.ledger.commit
         if commit is None or self.ledger.quorum_lost:
             return

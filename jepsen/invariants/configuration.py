@@ -1,5 +1,5 @@
-"""The configuration in force is the newest one in log or snapshot; each follows from the one before it by overlapping
-majorities; ids that were removed never come back (thesis chapter 4; S25, S27)."""
+"""The active configuration is the newest in the log or snapshot, successive configurations have overlapping majorities,
+and removed ids never return (thesis chapter 4)."""
 
 from __future__ import annotations
 
@@ -17,13 +17,9 @@ class ConfigurationInForce(Property):
     name = "configuration"
 
     def started(self, node: ObservedNode) -> None:
-        known = node.asked.configurations
-        for (_, one), (index, other) in pairwise(known):
+        for (_, one), (index, other) in pairwise(node.asked.configurations):
             self._check_follows(node, one, other, index)
-        self._check_in_force(node)
-
-    def configured(self, node: ObservedNode) -> None:
-        self._check_in_force(node)
+        self.configured(node)
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
         if effects.take_snapshot is not None:
@@ -36,7 +32,7 @@ class ConfigurationInForce(Property):
                 if index >= write.entries[0].index:
                     self._check_follows(node, one, other, index)
 
-    def _check_in_force(self, node: ObservedNode) -> None:
+    def configured(self, node: ObservedNode) -> None:
         index, newest = node.asked.configurations[-1]
         raft = node.raft
         if raft.configuration is not newest and raft.configuration != newest:
@@ -56,7 +52,7 @@ class ConfigurationInForce(Property):
 
     def _check_follows(self, node: ObservedNode, one: Configuration, other: Configuration, index: int) -> None:
         if not one.members:
-            return  # A node that joins begins with no members; the first that it hears of are the cluster's.
+            return  # A joining node starts with no members.
         wrong = ""
         lost = [name for name in one.retired if name not in other.retired]
         again = [name for name in other.members if name in one.retired and name not in one.members]

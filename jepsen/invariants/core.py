@@ -1,4 +1,4 @@
-"""What must hold of each core by itself (``raft.core.invariants``), after every event it takes."""
+"""Checks ``raft.core.invariants`` after every event."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .property import Property
 
 
 class Core(Property):
-    """For events that change nothing, ``watch`` judges what is sent, and nothing else there can be wrong."""
+    """Steps that change nothing are checked by ``watch``."""
 
     name = "core"
 

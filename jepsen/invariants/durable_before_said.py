@@ -1,7 +1,4 @@
-"""A message that leaves says nothing that a crash at this moment would make untrue (S05, S13).
-
-Judged by the disk of its sender alone, whatever the core believes to be on it.
-"""
+"""A message claims nothing that a crash would undo, judging by the sender's disk alone."""
 
 from __future__ import annotations
 
@@ -47,7 +44,7 @@ class DurableBeforeSaid(Property):
         """The disk agrees with the log of the leader of that term up to that index."""
         disk = node.disk
         leadership = self.ledger.leaderships.get(term)
-        # In a later term the entries may have been replaced since: that is another leader's word.
+        # A later leader may have replaced the entries.
         if disk.hard_state.term == term:
             wanted = leadership.term_at(index) if leadership is not None else disk.term_at(index)
             if wanted == -1 and leadership is not None:

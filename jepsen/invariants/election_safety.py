@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .ledger import lacking
+from .ledger import all_voters, lacking
 from .observed import Leadership, ObservedNode
 from .property import Property
 
@@ -16,7 +16,7 @@ class ElectionSafety(Property):
         if other is not None:
             raise self.broken(f"{node} leads term {term}, and {other.name}/{other.boot} was elected in it before")
         configuration = node.configuration
-        voters = sorted({*configuration.voters, *configuration.outgoing})
+        voters = all_voters(configuration)
         nodes = self.ledger.nodes
         granted = [voter for voter in voters if voter in nodes and (term, node.name) in nodes[voter].votes]
         lacks = lacking(configuration, granted)

@@ -1,6 +1,6 @@
-"""Nodes that have applied equally much have equal states (thesis section 3.1), and each state is sound by itself.
+"""Nodes at the same applied index have equal, valid states (thesis section 3.1).
 
-A look costs as much as the state is large, so there are fewer of them the longer the log is.
+A check costs time proportional to the state, so checks become rarer as the log grows.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from .property import Property
 from .reference import state_hash
 
 EVERY_LEAST = 64
-"""Applied entries of one node between two looks, at least; and a part of all that it has applied:"""
+"""The interval between checks is this many entries or 1/PART of the log, whichever is larger."""
 PART = 4
 BEHIND_MAX = 8
-"""A node whose batches end elsewhere is compared after so many at the latest, however much that costs."""
+"""How many batches the check of a lagging node may be postponed."""
 
 
 class EqualState(Property):
-    """Compares each node with the reference, so with every other; the reference goes where the first one is."""
+    """Compares each node with the reference replay."""
 
     name = "equal state"
 
@@ -31,8 +31,7 @@ class EqualState(Property):
         self._due: dict[str, int] = {}
         self._passed: dict[str, int] = {}
         self._held: dict[int, tuple[bytes, str]] = {}
-        """By index: the state and whose it was, of the last looks."""
-        self.looks = 0
+        """By index: recent state hashes and their nodes."""
 
     def started(self, node: ObservedNode) -> None:
         self._due[node.name] = node.applied + 1
@@ -44,7 +43,7 @@ class EqualState(Property):
         behind = index < self.ledger.reference.applied and index not in self._held
         passed = self._passed.get(node.name, 0)
         if behind and passed < BEHIND_MAX:
-            # The reference would have to begin anew; where the next batch ends it may not be ahead.
+            # Avoid a replay from the start: the next batch may catch up with the reference.
             self._passed[node.name] = passed + 1
             return
         self._passed[node.name] = 0
@@ -53,7 +52,6 @@ class EqualState(Property):
 
     def look(self, node: ObservedNode, index: int) -> None:
         """``index`` is what this node has applied."""
-        self.looks += 1
         held = state_hash(node.node.applier)
         other = self._held.setdefault(index, (held, str(node)))
         if len(self._held) > 64:

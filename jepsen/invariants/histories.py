@@ -1,19 +1,20 @@
-"""What clients asked and heard, and what resources decided, as histories for the checkers (``jepsen.checkers``)."""
+"""Converts client jobs and resource calls to histories for ``jepsen.checkers``."""
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import StaleLeader
-from ...raft.outbox.codec import SUBMIT
 from ...raft.ports import AttemptStatus
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status
 from ..sim.jobs import Fate, Job, Kind
 from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall
+from .ledger import is_submission
 
 LOG = "log"
 """The key of the history of everything that goes into the log."""
@@ -23,7 +24,7 @@ _STRICT = ("linearizable", "lease")
 
 
 class History(NamedTuple):
-    """Operations, and where in the log they stand, by ``identity_of``: what ``settle`` and ``check`` want."""
+    """Operations, and their log indexes by ``identity_of``."""
 
     operations: list[Operation]
     committed: dict[tuple[int | str, int | str, int], int | None]
@@ -33,15 +34,11 @@ def _status(job: Job) -> Status:
     return _STATUS.get(job.fate, Status.INFO)
 
 
-def _return(job: Job) -> int | None:
-    return job.ended_ns if job.ended_ns else None
-
-
 # -- registers and lists --------------------------------------------------------------------------------
 
 
 class Past(NamedTuple):
-    """What there was before the first of these clients asked for anything."""
+    """The state before the first client request."""
 
     adopted_to: int = 0
     """Entries up to this were committed."""
@@ -55,13 +52,11 @@ NO_PAST = Past()
 def of_registers(
     jobs: Iterable[Job], committed: Iterable[Entry], values: Mapping[str, Any], now_ns: int, past: Past = NO_PAST
 ) -> History:
-    """What was written to and read from registers and lists; with a read of each in the end, ``values``."""
+    """The history of registers and lists, with a final read of each that returns ``values``."""
     jobs, committed = list(jobs), [entry for entry in committed if entry.index > past.adopted_to]
     stands = _positions(committed, EntryKind.EMBEDDED)
     history = History([], {})
-    asked: dict[bytes, int] = {}
-    for job in jobs:
-        asked[job.data] = asked.get(job.data, 0) + 1
+    asked = Counter(job.data for job in jobs)
     keys: dict[str, None] = {}
     for job in jobs:
         operation = _operation(job)
@@ -91,12 +86,11 @@ def of_nobody(jobs: Iterable[Job], committed: Iterable[Entry]) -> list[Entry]:
 
 
 def _is_clients(entry: Entry) -> bool:
-    return entry.kind == EntryKind.EMBEDDED or (entry.kind == EntryKind.OUTBOX and entry.data[1:2] == bytes((SUBMIT,)))
+    return entry.kind == EntryKind.EMBEDDED or is_submission(entry)
 
 
 def repeated(jobs: Iterable[Job], committed: Iterable[Entry]) -> dict[str, tuple[int, ...]]:
-    """Proposals that stand in the log more than once, by name, though asked for once: who sent them again had heard
-    that they certainly were not in it."""
+    """Proposals committed more often than requested. Clients retry only after a definite refusal."""
     stands = _positions(committed, EntryKind.EMBEDDED)
     asked: dict[bytes, list[str]] = {}
     for job in jobs:
@@ -119,10 +113,10 @@ def _operation(job: Job) -> Operation | None:
         if status is not Status.OK or job.parameters.get("consistency") not in _STRICT:
             return None
         key = str(job.parameters["key"])
-        return Operation(job.client, "read", key, None, job.value, job.begun_ns, _return(job))
+        return Operation(job.client, "read", key, None, job.value, job.begun_ns, job.ended_ns or None)
     if job.kind is not Kind.PROPOSE:
         return None
-    return _asked_for(job.client, job.data, job.value, job.begun_ns, _return(job), status)
+    return _asked_for(job.client, job.data, job.value, job.begun_ns, job.ended_ns or None, status)
 
 
 def _asked_for(
@@ -153,8 +147,7 @@ def is_list(operations: Iterable[Operation]) -> bool:
 def of_log(
     jobs: Iterable[Job], first_index: Mapping[str, int], committed: Iterable[Entry], adopted_to: int = 0
 ) -> History:
-    """Everything that was to go into the log, as appends to one list, and where it stands. What was in it before,
-    up to ``adopted_to``, is left out."""
+    """All submissions and proposals after ``adopted_to``, as appends to one list."""
     committed = list(committed)
     proposals, commands = _positions(committed, EntryKind.EMBEDDED), _positions(committed, EntryKind.OUTBOX)
     history = History([], {})
@@ -172,7 +165,9 @@ def of_log(
                 index = None  # The id belongs to another command.
         if index is not None and index <= adopted_to:
             continue
-        operation = Operation(job.client, "append", LOG, job.name, None, job.begun_ns, _return(job), _status(job))
+        operation = Operation(
+            job.client, "append", LOG, job.name, None, job.begun_ns, job.ended_ns or None, _status(job)
+        )
         history.operations.append(operation)
         history.committed[operation.process, operation.key, operation.invoke] = index
     return history
@@ -182,10 +177,7 @@ def of_log(
 
 
 def of_fence(resource: OutsideResource, known_before: MemoryStore | None = None) -> list[Operation]:
-    """What a fenced resource was asked to let in and to do, from when it was sent to when it was decided.
-
-    ``known_before`` is what it held when the world began: that happened before everything else, in its order.
-    """
+    """The history of a fenced resource, preceded by its initial contents ``known_before``."""
     found: list[Operation] = []
     if known_before is not None:
         found += _before(resource.name, known_before)

@@ -1,7 +1,4 @@
-"""A log as somebody holds it: what a core has handed over, or what a disk has of that.
-
-Kept from the writes alone, so it can be compared with what the core believes.
-"""
+"""A model of a log, built only from writes so that it can be compared with the core's view."""
 
 from __future__ import annotations
 
@@ -15,10 +12,7 @@ NOTHING_SAVED = HardState(0, "")
 
 
 class LogImage:
-    """Entries with what goes before them, term and vote, and the configurations in it.
-
-    ``snapshot`` is the newest one that is durable there: it stands for everything that it covers.
-    """
+    """Entries, hard state, configurations and the newest durable snapshot."""
 
     def __init__(
         self,
@@ -56,11 +50,6 @@ class LogImage:
     @property
     def last_term(self) -> int:
         return self.entries[-1].term if self.entries else self.previous_term
-
-    @property
-    def configuration(self) -> tuple[int, Configuration]:
-        """The one in force, and where it stands."""
-        return self.configurations[-1]
 
     def term_at(self, index: int) -> int:
         """-1 where it holds no such entry."""

@@ -1,4 +1,4 @@
-"""What the whole cluster has done, as nobody in it can see it: who led, and what is committed."""
+"""The global view of a cluster: its leaders and its committed log."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Ledger:
         self.world = world
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
-        """Entries up to this were committed before anybody looked, and are not known one by one."""
+        """Entries up to this index are committed, but their contents are unknown."""
         self.base_term = 0
         self.adopted_to = 0
         """Entries up to this were committed before the world began: its disks had a history."""
@@ -51,13 +51,11 @@ class Ledger:
         """By operation id: where it was committed first."""
         self.reference = Reference(self)
         self.quorum_lost = False
-        """Declared: the disks of a majority are not what they were. What was committed may be gone."""
+        """A majority's disks were lost or altered, so committed entries may be gone."""
 
     @property
     def now_ns(self) -> int:
         return self.world.agenda.now_ns
-
-    # -- what is committed --------------------------------------------------------------------------
 
     @property
     def last_index(self) -> int:
@@ -80,45 +78,44 @@ class Ledger:
         return self.committed[max(first - self.base - 1, 0) : max(last - self.base, 0)]
 
     def extend(self, entries: Sequence[Entry], term: int) -> None:
-        """These follow the last one, and were committed in ``term``."""
+        """Append entries that were committed in ``term``."""
         self.committed += entries
         self.committed_in += [term] * len(entries)
         for entry in entries:
             if entry.kind == EntryKind.NO_OP:
                 self.no_ops.setdefault(entry.term, entry.index)
-            elif entry.kind == EntryKind.OUTBOX:
-                self._note(entry)
-
-    def _note(self, entry: Entry) -> None:
-        kind = entry.data[1] if len(entry.data) > 1 else 0
-        if kind == SUBMIT:
-            command = decode(entry.data)
-            assert isinstance(command, Command)
-            self.commands[entry.index] = command
-            self.first_index.setdefault(command.operation_id, entry.index)
+            elif is_submission(entry):
+                command = decode(entry.data)
+                assert isinstance(command, Command)
+                self.commands[entry.index] = command
+                self.first_index.setdefault(command.operation_id, entry.index)
 
     def begin_at(self, index: int, term: int) -> None:
-        """What lies up to here is taken for committed and not known."""
+        """Treat entries up to ``index`` as committed and unknown."""
         self.base, self.base_term = index, term
         self.committed.clear()
         self.committed_in.clear()
 
-    # -- who is in it -------------------------------------------------------------------------------
-
     def members(self) -> list[ObservedNode]:
-        """Those that receive the log, as far as their processes run."""
+        """The running members."""
         return [self.nodes[node.name] for node in self.world.members()]
-
-    # -- who holds it -------------------------------------------------------------------------------
 
     def holders(self, configuration: Configuration, index: int, term: int) -> list[str]:
         """The voters whose disks hold this entry durably, or did until they were declared lost."""
-        voters = sorted({*configuration.voters, *configuration.outgoing})
+        voters = all_voters(configuration)
         return [name for name in voters if name in self.nodes and self.nodes[name].holds(index, term)]
 
 
+def is_submission(entry: Entry) -> bool:
+    return entry.kind == EntryKind.OUTBOX and entry.data[1:2] == bytes((SUBMIT,))
+
+
+def all_voters(configuration: Configuration) -> list[str]:
+    return sorted({*configuration.voters, *configuration.outgoing})
+
+
 def lacking(configuration: Configuration, holders: Sequence[str]) -> str:
-    """Which majority these are not; empty if they are a quorum (both majorities of a joint configuration)."""
+    """The voter set in which ``holders`` lack a majority; empty if they are a quorum."""
     for part, voters in (("voters", configuration.voters), ("outgoing voters", configuration.outgoing)):
         if voters and len([name for name in voters if name in holders]) < len(voters) // 2 + 1:
             return f"{part} {', '.join(voters)}"

@@ -1,7 +1,6 @@
-"""What only goes up: terms, the one vote in each, commit and applied indexes; and on a disk, over every restart.
+"""Terms, commit indexes and applied indexes never decrease, and a vote never changes within a term.
 
-A start finds what was durable and a beginning of what had been handed over since, in order: nothing less,
-nothing else.
+A restart recovers exactly the durable state plus a prefix of the pending writes.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ class Monotone(Property):
 
     def started(self, node: ObservedNode) -> None:
         held, before = node.disk, node.disk_before
-        # What a process thought and had not made durable is forgotten with it.
+        # A vote that was not durable is lost with the process.
         self._votes[node.name] = (held.hard_state.term, held.hard_state.voted_for)
         if before is None:
             return
@@ -90,7 +89,7 @@ class Monotone(Property):
             image.take(write)
             differs.append(_difference(held, image))
         if all(differs):
-            # Of the same length as what was found tells more than that the others are not.
+            # A difference in content is more informative than one in length.
             told = next((each for each in differs if not each.startswith(_LENGTH)), differs[-1])
             raise self.broken(
                 f"{node} started with what is neither what was durable nor that with a beginning of the "
@@ -102,9 +101,9 @@ _LENGTH = "its log ends at"
 
 
 def _difference(held: LogImage, image: LogImage) -> str:
-    """In words; empty if a start that has found ``held`` may have read ``image``.
+    """Why ``held`` cannot have been recovered from ``image``; empty if it can.
 
-    A disk may hold entries for longer than it has to, and a snapshot that nobody was told of yet.
+    A disk may still hold compacted entries, and a snapshot that was not yet reported.
     """
     if held.hard_state != image.hard_state:
         return f"{held.hard_state} instead of {image.hard_state}"
@@ -122,7 +121,7 @@ def _difference(held: LogImage, image: LogImage) -> str:
 
 
 def _superseded(held: LogImage, image: LogImage) -> bool:
-    """A snapshot that was received and published, and the power went before the log was told (S15)."""
+    """Whether power failed between publishing a received snapshot and resetting the log."""
     snapshot = held.snapshot
     return (
         snapshot is not None

@@ -1,4 +1,4 @@
-"""One node as it is seen from outside, over all its processes; and one term of a leader."""
+"""The observed state of a node across restarts."""
 
 from __future__ import annotations
 
@@ -26,17 +26,16 @@ class Leadership(NamedTuple):
     start_index: int
     """Of its no-op."""
     runs: tuple[tuple[int, int], ...]
-    """(first index, term) of every run of entries of one term in its log; the first is what its log began behind."""
+    """(first index, term) of each run of equal terms in its log, starting at the compaction point."""
 
     def term_at(self, index: int) -> int:
-        """The term of its entry at ``index``; -1 where that was not known any more. From its no-op on a leader
-        appends entries of its own term only, so this stays true."""
+        """The term at ``index``, or -1 if compacted. Stays valid because a leader appends only in its own term."""
         place = bisect_right(self.runs, index, key=lambda run: run[0]) - 1
         return self.runs[place][1] if place >= 0 else -1
 
 
 def runs_of(image: LogImage) -> tuple[tuple[int, int], ...]:
-    """Terms never fall along a log, so the end of each run is found by halving."""
+    """Terms never decrease along a log, so runs are found by bisection."""
     runs = [(image.previous_index, image.previous_term)]
     entries: list[Entry] = image.entries
     place = 0
@@ -59,44 +58,42 @@ class ObservedNode:
         self.applied = 0
         """The last index that the running process has applied."""
         self.asked: LogImage
-        """The log as the core has handed it over, write by write."""
+        """The log including all requested writes."""
         self.disk: LogImage
         """What the disk durably holds."""
         self.disk_before: LogImage | None = None
-        """At a start: the same, as it was known before. None at a node's very first start, and after a fate."""
+        """What was durable before the last start. None on the first start and after a disk fault."""
         self.pending: deque[Persist] = deque()
-        """Handed over, and not known to be durable. After an end: some of them may have reached the disk."""
+        """Requested writes not known to be durable. Some may survive a crash."""
         self.votes: dict[tuple[int, str], None] = {}
         """(term, candidate) of every vote that was ever durable here."""
         self.lost: LogImage | None = None
         """What the disk held when it was declared lost, restored or damaged."""
         self.fate: str = ""
-        """What was declared of the disk since the last start."""
+        """The disk fault declared since the last start."""
         self.restoring: Snapshot | None = None
-        """The state machines are being replaced; they can be looked at before the next event."""
+        """A snapshot being restored, to be checked at the next event."""
         self.summary: Summary
         self.state: tuple[object, ...] = ()
-        """What the core was like after the last event that was looked at. See ``watch``."""
+        """The core's state after the last checked event. See ``watch``."""
         self.settled = False
         self.in_force: Configuration
-        """In the core, and:"""
+        """The core's configuration at the last check."""
         self.newest: tuple[int, Configuration]
-        """The newest in its log, with its index: as they were when they were looked at last."""
-        # What properties have judged already, so that what says no more needs no second look.
+        """The newest configuration in the log at the last check, with its index."""
+        # Bounds that were already checked, so that routine messages can be skipped.
         self.spoken_term = 0
         """Heartbeats of terms up to this may leave: the disk has that term."""
         self.vouched_term = 0
         self.vouched_index = 0
-        """Answers of this term that claim no more than this index are true of the disk."""
+        """Acknowledgements in ``vouched_term`` up to this index are durable."""
         self.renews_until = 0
-        """Heartbeats sent before this, by the leader's own clock, come with the contact of a quorum."""
+        """Heartbeats sent before this time on the leader's clock are backed by quorum contact."""
         self.contacts: dict[str, int] = {}
-        """Of this leader's term: when the newest message was sent that a peer has answered."""
-
-    # -- life ---------------------------------------------------------------------------------------
+        """By peer: the send time of the newest message that it answered in this term."""
 
     def begin(self, node: SimNode) -> None:
-        """A process has started: what its start has read is what the disk holds."""
+        """Reset to the state that a new process recovered."""
         raft = node.raft
         known = self.boot > 0 and not self.fate
         self.disk_before = self.disk if known else None
@@ -116,14 +113,13 @@ class ObservedNode:
         self.remember(())
 
     def remember(self, state: tuple[object, ...]) -> None:
-        """What the core is like now, to judge its next step by."""
+        """Save the core's state for checking its next step."""
         self.summary = summarize(self.raft)
         self.quorum_contact = self.summary.quorum_contact
         self.state = state
 
     def before(self) -> Summary:
-        """What the core was like before the step that it has just made. The contact of a quorum moves with every
-        answer to a heartbeat, and is kept by itself."""
+        """The core's state before this step. Quorum contact is tracked separately: every heartbeat changes it."""
         summary, contact = self.summary, self.quorum_contact
         return summary if summary.quorum_contact == contact else summary._replace(quorum_contact=contact)
 
@@ -140,11 +136,9 @@ class ObservedNode:
         if saved.voted_for:
             self.votes[saved.term, saved.voted_for] = None
 
-    # -- what it is like ----------------------------------------------------------------------------
-
     @property
     def configuration(self) -> Configuration:
-        return self.asked.configuration[1]
+        return self.asked.configurations[-1][1]
 
     def holds(self, index: int, term: int) -> bool:
         """Whether its disk holds this entry durably, or held it until it was declared lost."""
@@ -155,7 +149,7 @@ class ObservedNode:
 
 
 def _entries_of(node: SimNode) -> list[Entry]:
-    """What it has in memory, and what it has left on disk, as a reading of the whole disk finds it."""
+    """The entries in memory, preceded by those that are only on disk."""
     log = node.raft.log
     held = log.slice(log.window_start, log.last_index)
     if log.window_start == log.first_index:
@@ -167,7 +161,7 @@ def _entries_of(node: SimNode) -> list[Entry]:
 
 
 def image_of(node: SimNode) -> LogImage:
-    """The log that a start has read."""
+    """The log that the node recovered."""
     raft, log = node.raft, node.raft.log
     # A start may have to save a term that its log knows and its hard state does not; that is not durable yet.
     saved = raft.hard_state_sequence == 0

@@ -1,5 +1,5 @@
-"""One change of the members at a time: none before the leader has committed in its term, and none before the one
-before it is committed (thesis section 4.1; the fault of 2015, S23)."""
+"""A membership change waits for the previous one and for a commit in the leader's term (thesis section 4.1 and its 2015
+correction)."""
 
 from __future__ import annotations
 

@@ -1,18 +1,10 @@
-"""All properties at once: what happens in a world is put down, and handed to whoever judges it.
-
-with World(seed) as world:
-    properties = all_properties(world)
-    world.start_all()
-    ...
-    final_scan(world)
-"""
+"""Records the events of a simulated world and dispatches them to the properties."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry
 from ...raft.core.events import Durable, Effects, Event, Propose, Receive, Role, Tick
 from ...raft.core.invariants import Summary
@@ -98,7 +90,7 @@ _EVERY_DAY = (Receive, Tick, Durable, Propose)
 
 
 class Properties(Observer):
-    """Looks at a world from its beginning on. A property that does not hold ends the run."""
+    """Observes a world from its start. A violation ends the run."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -106,22 +98,22 @@ class Properties(Observer):
         self.reference = ledger.reference
         self.all: list[Property] = []
         self.jobs: dict[Job, None] = {}
-        """Everything that clients have asked for, in order."""
+        """All client jobs, in order."""
         self.steps_looked_at = 0
-        """Steps for which a glance was not enough."""
+        """Steps that the fast path in ``watch`` could not accept."""
         self._hooks: dict[str, list[Callable[..., None]]] = {hook: [] for hook in HOOKS}
         for kind in (*NODE_PROPERTIES, *RESOURCE_PROPERTIES):
             self.add(kind(ledger))
         self._nodes = ledger.nodes
         self.known_before: dict[str, MemoryStore] = {}
-        """What resources held when the world began, where that is anything."""
+        """The initial contents of resources that did not start empty."""
         for resource in world.resources.values():
             if resource.store.fences or resource.store.operations:
                 self.known_before[resource.name] = resource.backup()
                 self._tell("resource_restored", resource)
 
     def add(self, looks: Property) -> None:
-        """Have somebody else look on as well, from now on."""
+        """Register another property."""
         self.all.append(looks)
         for hook, hear in self._hooks.items():
             if getattr(type(looks), hook) is not getattr(Property, hook):
@@ -147,12 +139,12 @@ class Properties(Observer):
         node.raft.step = watched(seen, self._look)  # type: ignore[method-assign, assignment]
 
     def _adopt(self, seen: ObservedNode) -> None:
-        """A node that begins with a history: what its disk calls committed is."""
+        """Accept as committed what a pre-populated disk says is committed."""
         raft, ledger, image = seen.raft, self.ledger, seen.asked
         if raft.commit_index <= ledger.last_index:
             return
         if image.previous_index > ledger.last_index:
-            # What lies between is not known; what was known before it is covered by this node's snapshot.
+            # The entries in the gap are unknown, so restart from this node's snapshot.
             ledger.begin_at(image.previous_index, image.previous_term)
             self.reference.begin_at(seen.applied, seen.node.applier)
         elif seen.applied > self.reference.start_index and seen.applied > ledger.base and not self.reference.applied:
@@ -180,12 +172,12 @@ class Properties(Observer):
     # -- steps --------------------------------------------------------------------------------------
 
     def _look(self, node: ObservedNode, event: Event, effects: Effects) -> None:
-        """A step of a core that has changed something, or may have."""
+        """Check a step that may have changed the core."""
         self.steps_looked_at += 1
         try:
             self._judge(node, event, effects)
         except Exception as error:
-            # The node would end because of it, but not always the run.
+            # Raising would stop the node, but not always the run.
             self.world.hooks.failed(error)
             raise
         raft = node.raft
@@ -208,24 +200,21 @@ class Properties(Observer):
         for write in effects.persist:
             self._tell("wrote", node, write, before)
         if raft.snapshot is not node.disk.snapshot:
-            # It was taken or received, and is durable: else the core would not have heard of it.
+            # The core learns of a snapshot only once it is durable.
             node.asked.snapshot = node.disk.snapshot = raft.snapshot
         self._tell("stepped", node, before, event, effects)
         if type(event) not in _EVERY_DAY or effects.reads or effects.take_snapshot is not None:
             self._tell("special", node, before, event, effects)
         if raft.configuration is not node.in_force or node.asked.configurations[-1] is not node.newest:
-            self._configured(node)
+            node.in_force, node.newest = raft.configuration, node.asked.configurations[-1]
+            node.renews_until = 0
+            self._tell("configured", node)
         if raft.role is not before.role:
             self._tell("changed_role", node, before)
         if raft.role is Role.LEADER and (before.role is not Role.LEADER or before.current_term != raft.current_term):
             self._elected(node)
         if effects.restore is not None:
             node.restoring = effects.restore
-
-    def _configured(self, node: ObservedNode) -> None:
-        node.in_force, node.newest = node.raft.configuration, node.asked.configurations[-1]
-        node.renews_until = 0
-        self._tell("configured", node)
 
     def _committed(self, node: ObservedNode, before: Summary) -> None:
         ledger, raft = self.ledger, node.raft
@@ -235,8 +224,7 @@ class Properties(Observer):
         entries = node.asked.slice(ledger.last_index + 1, raft.commit_index)
         self._tell("first_committed", node, entries, before)
         ledger.extend(entries, raft.current_term)
-        configuration: Configuration = before.configuration
-        ledger.commit = Commit(raft.commit_index, entries[-1].term, configuration, str(node))
+        ledger.commit = Commit(raft.commit_index, entries[-1].term, before.configuration, str(node))
 
     def _elected(self, node: ObservedNode) -> None:
         raft = node.raft
@@ -261,7 +249,7 @@ class Properties(Observer):
             if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]
                 return
         elif kind in (StateDigest, ClockQuery, ClockReading):
-            return  # It is about no term and no entry of the sender's.
+            return  # These make no claim about the sender's term or log.
         elif (
             kind is AppendEntriesResponse
             and message.term == node.vouched_term
@@ -281,7 +269,7 @@ class Properties(Observer):
         try:
             self._tell("leaving", self._nodes[node], resource, token)
         except Exception as error:
-            # The dispatcher would take it for trouble with the resource.
+            # The dispatcher would treat the exception as a resource failure.
             self.world.hooks.failed(error)
             raise
 
@@ -301,12 +289,12 @@ class Properties(Observer):
     # -- the end ------------------------------------------------------------------------------------
 
     def finished(self) -> None:
-        """What the properties have to say in the end. See ``ending`` for all of it."""
+        """Run each property's final check."""
         self._tell("finished")
 
 
 def all_properties(world: World) -> Properties:
-    """Have all properties look at ``world``, whose nodes must not have been started yet."""
+    """Attach all properties to ``world`` before its nodes start."""
     if any(host.node is not None for host in world.hosts.values()):
         raise AssertionError("properties have to see a world from its beginning on")
     properties = Properties(world)
@@ -315,7 +303,7 @@ def all_properties(world: World) -> Properties:
 
 
 def properties_of(world: World) -> Properties:
-    """Those that look at ``world``. Raises AssertionError if none do."""
+    """The properties attached to ``world``. Raises AssertionError if there are none."""
     for hear in world.hooks.node_started:
         owner = getattr(hear, "__self__", None)
         if isinstance(owner, Properties):

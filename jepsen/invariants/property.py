@@ -1,4 +1,4 @@
-"""What every property has in common: a name, the moments at which it may look, and how it says that it was broken."""
+"""The base class of properties, and its hooks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class PropertyViolated(Violation):
-    """``property_name`` says which one; the text says the nodes, indexes and terms."""
+    """A violation of the property ``property_name``."""
 
     def __init__(self, property_name: str, text: str) -> None:
         super().__init__(f"{property_name}: {text}")
@@ -30,21 +30,17 @@ class PropertyViolated(Violation):
 
 
 class DiskFate(StrEnum):
-    """What was done to a disk behind the back of its node: none of it can be told from inside."""
+    """A change made to a disk without its node's knowledge."""
 
     LOST = "lost"
-    """It is empty."""
     RESTORED = "restored"
-    """It is as it was some time ago."""
     DAMAGED = "damaged"
-    """Bytes of it are not what was written."""
 
 
 class Property:
-    """Override what you want to see; the others are never called.
+    """Override the hooks you need, and raise :meth:`broken` on a violation.
 
-    Each raises :class:`PropertyViolated`. What a node has done is in the :class:`ObservedNode` already when a
-    property hears of it; the ledger holds an entry once somebody has committed it.
+    The :class:`ObservedNode` is updated before a hook runs. The ledger has an entry once any node has committed it.
     """
 
     name: ClassVar[str]
@@ -58,15 +54,15 @@ class Property:
     # -- nodes --------------------------------------------------------------------------------------
 
     def started(self, node: ObservedNode) -> None:
-        """A process is up. ``node.disk`` is as its start has found it, ``node.disk_before`` as it was known to be."""
+        """A process started. ``node.disk`` is what it recovered, ``node.disk_before`` what was durable."""
 
     def ended(self, node: ObservedNode, why: str) -> None: ...
 
     def stepped(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The core has taken an event that changed something, or that it answered in an unusual way."""
+        """The core handled an event that changed its state or had unusual effects."""
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The same, where the event is none of every day, or where reads are answered or a snapshot is asked for."""
+        """Like ``stepped``, but only for rare events, read results and snapshot requests."""
 
     def configured(self, node: ObservedNode) -> None:
         """The configuration in force has changed, or the newest one in the log has."""
@@ -74,7 +70,7 @@ class Property:
     def changed_role(self, node: ObservedNode, before: Summary) -> None: ...
 
     def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
-        """The core has handed over a write: ``node.asked`` has it."""
+        """The core requested a write, which ``node.asked`` already includes."""
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None: ...
 
@@ -82,13 +78,13 @@ class Property:
         """The commit index of a node has moved up."""
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        """Of these entries nobody knew before that they are committed. They are in the ledger next."""
+        """The first node committed these entries. They are not in the ledger yet."""
 
     def syncing(self, node: ObservedNode, write: Persist) -> None:
         """A write is on the disk; ``node.disk`` is as it was before it."""
 
     def said(self, node: ObservedNode, to: str, message: Message) -> None:
-        """A message has left, and is not one of those that were judged before."""
+        """A message was sent that earlier checks do not already cover."""
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None: ...
 
@@ -96,17 +92,17 @@ class Property:
         """The state machines of a node have been replaced: they are as after ``snapshot.last_index``."""
 
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
-        """It was declared; ``node.disk`` is still as it was before."""
+        """A disk fault was declared; ``node.disk`` is not updated yet."""
 
     # -- resources and clients ----------------------------------------------------------------------
 
     def leaving(self, node: ObservedNode, resource: str, token: FencingToken) -> None:
-        """A call of effects is leaving a node."""
+        """A node is sending effects to a resource."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None: ...
 
     def resource_restored(self, resource: OutsideResource) -> None:
-        """A resource has gone back to an old backup of its own, which was declared."""
+        """A resource was restored from a backup."""
 
     def invoked(self, invocation: Invocation) -> None: ...
 

@@ -1,11 +1,7 @@
-"""Looking at every step of a core, at a price that steps which change nothing hardly notice.
+"""A fast path for checking steps that change nothing, such as heartbeats.
 
-Most steps are heartbeats and their answers. Such a step is judged here: that it has changed nothing of what
-``raft.core.invariants`` reads, and that what it sends may be sent. Only where either is not so at a glance, all
-properties look.
-
-Why that is enough: ``check`` speaks of a state, so it holds of an equal one; ``check_step`` speaks of changes, of
-which there are none, and of what is sent, which is compared here with what it would have to be in the usual case.
+If the state that ``raft.core.invariants`` reads is unchanged, ``check`` still holds, and ``check_step`` depends only on
+the messages sent. Routine messages are checked here; any other step goes to all properties.
 """
 
 from __future__ import annotations
@@ -24,7 +20,7 @@ Look = Callable[[ObservedNode, Event, Effects], None]
 
 
 def state_of(raft: SimRaft) -> tuple[object, ...]:
-    """What invariants read of a core, but for what :func:`watched` looks at one by one."""
+    """The state that the invariants read, except what :func:`watched` checks directly."""
     entries = raft.log._entries
     return (
         raft.current_term,
@@ -50,7 +46,7 @@ def state_of(raft: SimRaft) -> tuple[object, ...]:
 
 
 def is_settled(raft: SimRaft) -> bool:
-    """Whether the steps that follow may be judged at a glance while the state stays as it is."""
+    """Whether the fast path applies while the state is unchanged."""
     return (
         not raft.failed
         and raft.hard_state_sequence <= raft.durable_sequence
@@ -60,7 +56,7 @@ def is_settled(raft: SimRaft) -> bool:
 
 
 def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
-    """``node.raft.step``, with a glance behind it. ``look`` is called for every step that needs more."""
+    """Wrap ``node.raft.step``, calling ``look`` for each step that fails the fast path."""
     raft = node.raft
     step, log = raft.step, raft.log
     entries = log._entries
@@ -103,7 +99,7 @@ def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
 
 
 def _leads_on(raft: SimRaft, effects: Effects) -> bool:
-    """What it knows of each follower is sound, and heartbeats are of its term, commit index and log."""
+    """Whether follower progress is valid and idle, and heartbeats match the leader's state."""
     log = raft.log
     last_index = log.last_index
     for progress in raft.progress.values():

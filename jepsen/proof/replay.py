@@ -1,4 +1,4 @@
-"""A seed again: exactly, in part, or with a mutant; and the shrinking of one that fails."""
+"""Replays and shrinks plans."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ EVENTS_MAX = 2_000_000
 
 
 def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> tuple[Result, Life]:
-    """Run a plan, with a mutant planted if one is named. The life is there to be looked at."""
-    # A world is one large cycle. To look for others while it lives costs time, and not to throw it away at once memory.
+    """Run a plan, optionally with a mutant. Also returns the ``Life`` for inspection."""
+    # A world is one large reference cycle: free the previous one now, and skip collections during the run.
     gc.collect()
     gc.disable()
     try:
@@ -43,11 +43,8 @@ def _run(plan: Plan, mutant: str, events_max: int) -> tuple[Result, Life]:
 
 def shrink(plan: Plan, failure: Failure, *, mutant: str = "", tries_max: int = 200) -> Shrunk:
     """The smallest plan that fails like this one, as far as ``tries_max`` runs can tell."""
-
-    def attempt(smaller: Plan) -> Failure | None:
-        return run_plan(smaller, mutant=mutant)[0].failure
-
-    return Shrinker(attempt, tries_max=tries_max).shrink(plan, failure)
+    shrinker = Shrinker(lambda smaller: run_plan(smaller, mutant=mutant)[0].failure, tries_max=tries_max)
+    return shrinker.shrink(plan, failure)
 
 
 def replay_command(plan: Plan, *, mutant: str = "") -> str:

@@ -1,4 +1,4 @@
-"""The proof as a whole: seeds and hunts for mutants, on several processes. The verdict depends on counts alone."""
+"""Runs seeds and mutant trials in parallel. The verdict depends only on counts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TRIALS = 3
 TRIAL_SEEDS_MAX = 200
 TRIAL_SEEDS_APART = 10_000
 MUTANT_EVENTS_MAX = 200_000
-"""Events in one run with a mutant: one that makes the world busy without end is caught."""
+"""The event limit of a run with a mutant, which catches livelocks."""
 SHRINK_TRIES = 60
 
 
@@ -39,7 +39,6 @@ class Task(NamedTuple):
     seed: int
     scale: Scale
     mutant: str = ""
-    trial: int = 0
 
 
 def work(task: Task) -> Result | Trial:
@@ -50,13 +49,13 @@ def hunt(task: Task) -> Trial:
     """Try seeds until one exposes the mutant. For a rare one, the first half of them are focused on it."""
     mutant = MUTANTS[task.mutant]
     if mutant.sees is not None:
-        return Trial(task.mutant, task.trial, 1, _seen(mutant, mutant.sees))
+        return Trial(task.mutant, 1, _seen(mutant, mutant.sees))
     focus = RARE.get(mutant.hides[1] if mutant.hides else mutant.name, NO_FOCUS)
     for tried in range(TRIAL_SEEDS_MAX):
         plan = plan_of(task.seed + tried, task.scale, focus=focus if tried < TRIAL_SEEDS_MAX // 2 else NO_FOCUS)
         if about := _exposed(mutant, plan):
-            return Trial(task.mutant, task.trial, tried + 1, about)
-    return Trial(task.mutant, task.trial, TRIAL_SEEDS_MAX, "")
+            return Trial(task.mutant, tried + 1, about)
+    return Trial(task.mutant, TRIAL_SEEDS_MAX, "")
 
 
 def _exposed(mutant: Mutant, plan: Plan) -> str:
@@ -92,14 +91,13 @@ def _seen(mutant: Mutant, sees: Check) -> str:
 
 @contextmanager
 def workers(count: int) -> Iterator[Callable[[Iterator[Task]], Iterator[Result | Trial]]]:
-    """Processes that do tasks, and give them back as they are done. With 1, this process does them itself."""
+    """A pool that yields results as they finish. With ``count`` 1, tasks run in this process."""
     if count == 1:
         yield lambda tasks: map(work, tasks)
         return
     context = multiprocessing.get_context("spawn")
     with context.Pool(count, initializer=_start_worker) as pool:
         yield lambda tasks: pool.imap_unordered(work, tasks)
-        pool.terminate()
 
 
 def _start_worker() -> None:
@@ -119,7 +117,7 @@ class Prover:
         self._told_at = self._began
 
     def prove(self, *, seeds: int = SEEDS_MIN, trials: int = TRIALS, hours_min: float | None = None) -> bool:
-        """Everything once: so many seeds, every mutant. Whether it is a proof."""
+        """Run the seeds and every mutant, and return whether all passed."""
         with workers(self._processes) as do:
             for done in do(self._tasks(seeds, trials)):
                 self._take(done)
@@ -145,8 +143,7 @@ class Prover:
     # -- tasks --------------------------------------------------------------------------------------
 
     def _tasks(self, seeds: int, trials: int) -> Iterator[Task]:
-        # A hunt for each first: how long they take differs most, and nobody must wait for the last of them
-        # alone. Further hunts come last.
+        # Trials vary most in duration, so start one per mutant first to keep the workers balanced.
         if trials:
             yield from self._hunts(0)
         for seed in range(self._first_seed, self._first_seed + seeds):
@@ -158,7 +155,7 @@ class Prover:
         first_seed = self._first_seed + (trial + 1) * TRIAL_SEEDS_APART
         for name, mutant in MUTANTS.items():
             if trial == 0 or mutant.sees is None:
-                yield Task(first_seed, SHORT, name, trial)
+                yield Task(first_seed, SHORT, name)
 
     # -- what comes back ----------------------------------------------------------------------------
 
@@ -177,7 +174,7 @@ class Prover:
             )
 
     def _violated(self, seed: int, failure: Failure) -> None:
-        """Tell how to see it again; the first time also in the smallest form that can be found in a while."""
+        """Print the replay command, and a shrunk one for the first violation."""
         plan = plan_of(seed)
         whole = replay_command(plan)
         self._out(f"seed {seed} violated {failure.about}\n  {whole}")

@@ -1,7 +1,7 @@
-"""Making a failing plan small, so that a person can read what it does.
+"""Shrinks a failing plan.
 
-Delta debugging (Zeller and Hildebrandt, 2002) over the list of faults, with shorter runs, fewer nodes, fewer
-clients and an empty beginning tried in between. Every try is a whole run from the seed.
+Delta debugging (Zeller and Hildebrandt, 2002) over the faults, alternating with shorter runs, fewer nodes, fewer
+clients and empty disks. Each try is a full run.
 """
 
 from __future__ import annotations
@@ -20,11 +20,9 @@ class Failure(NamedTuple):
     """How a run failed."""
 
     about: str
-    """What was violated, without times and names: two failures of one fault have the same."""
+    """The violation without times and names, so that failures can be compared."""
     at_ns: int
-    """When in the run."""
     text: str
-    """All there is to say about it."""
 
 
 Try = Callable[[Plan], Failure | None]
@@ -56,7 +54,7 @@ class Shrinker:
                 return best._replace(tries=self.tries)
 
     def _try(self, best: Shrunk, plan: Plan) -> Shrunk | None:
-        """What comes of ``plan``, if it fails as ``best`` does."""
+        """Run ``plan`` if it differs from ``best``, and return it if it fails the same way."""
         if self.tries >= self._tries_max or plan == best.plan:
             return None
         self.tries += 1
@@ -65,23 +63,19 @@ class Shrinker:
             return None
         return Shrunk(plan, failure, self.tries)
 
-    # -- the ways in which a plan gets smaller --------------------------------------------------------
-
     def _shorter(self, best: Shrunk) -> Shrunk:
         """Cut off what comes after the failure, then shorten what comes before it as long as it still fails."""
-        plan = best.plan
-        if plan.quiet_ns:
-            best = self._try(best, plan._replace(quiet_ns=0)) or best
+        best = self._try(best, best.plan._replace(quiet_ns=0)) or best
         if best.failure.at_ns < best.plan.safety_ns:
             plan = best.plan
             late = [place for place, fault in enumerate(plan.faults) if fault.at_ns > best.failure.at_ns]
             kept = plan.keeping(place for place in range(len(plan.faults)) if place not in late)
             best = self._try(best, kept if late else plan) or best
-        while best.plan.safety_ns > SAFETY_MIN_NS:
-            shorter = _round_up(best.plan.safety_ns // 2)
-            tried = self._try(best, best.plan._replace(safety_ns=shorter))
-            if tried is None:
-                break
+        return self._repeat(best, lambda plan: plan._replace(safety_ns=_halved(plan.safety_ns)))
+
+    def _repeat(self, best: Shrunk, reduce: Callable[[Plan], Plan]) -> Shrunk:
+        """Apply ``reduce`` while it changes the plan and the failure remains."""
+        while tried := self._try(best, reduce(best.plan)):
             best = tried
         return best
 
@@ -106,21 +100,10 @@ class Shrinker:
         return best
 
     def _fewer_nodes_and_clients(self, best: Shrunk) -> Shrunk:
-        while best.plan.nodes > NODES_MIN:
-            tried = self._try(best, best.plan._replace(nodes=best.plan.nodes - 2))
-            if tried is None:
-                break
-            best = tried
-        while best.plan.clients > 1:
-            tried = self._try(best, best.plan._replace(clients=best.plan.clients - 1))
-            if tried is None:
-                break
-            best = tried
-        return best
+        best = self._repeat(best, lambda plan: plan._replace(nodes=plan.nodes - 2) if plan.nodes > NODES_MIN else plan)
+        return self._repeat(best, lambda plan: plan._replace(clients=plan.clients - 1) if plan.clients > 1 else plan)
 
     def _from_boot(self, best: Shrunk) -> Shrunk:
-        if not best.plan.hard_state:
-            return best
         return self._try(best, best.plan._replace(hard_state="")) or best
 
 
@@ -134,7 +117,7 @@ def _split(places: Sequence[int], parts: int) -> list[Sequence[int]]:
     return found
 
 
-def _round_up(duration_ns: int) -> int:
-    """To a tenth of a second, so that the command can be read."""
+def _halved(duration_ns: int) -> int:
+    """Rounded up to 0.1 s to keep the replay command readable."""
     tenth = SECOND // 10
-    return max(SAFETY_MIN_NS, -(-duration_ns // tenth) * tenth)
+    return min(duration_ns, max(SAFETY_MIN_NS, -(-(duration_ns // 2) // tenth) * tenth))

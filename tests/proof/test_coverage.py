@@ -59,15 +59,15 @@ def test_a_report_is_a_proof_only_if_all_of_it_was_done() -> None:
     report.add(result())
     report.add(result(nodes=5))
     enough = {"seeds_min": 10, "hours_min": 0.2, "mutants": ["half of the voters elect"]}
-    report.add_trial(Trial("half of the voters elect", 0, 3, "election safety"))
+    report.add_trial(Trial("half of the voters elect", 3, "election safety"))
     assert report.problems(**enough) == []  # type: ignore[arg-type]
     assert len(report.problems(**{**enough, "seeds_min": 10_000})) == 1  # type: ignore[arg-type]
     assert len(report.problems(**{**enough, "hours_min": 100.0})) == 1  # type: ignore[arg-type]
     assert len(report.problems(**{**enough, "mutants": ["a node votes twice in a term"]})) == 1  # type: ignore[arg-type]
-    report.add_trial(Trial("a node votes twice in a term", 0, 100, ""))
+    report.add_trial(Trial("a node votes twice in a term", 100, ""))
     missed = {**enough, "mutants": ["a node votes twice in a term"]}
     assert report.problems(**missed) == ["the mutant was not caught: a node votes twice in a term"]  # type: ignore[arg-type]
-    report.add_trial(Trial("a node votes twice in a term", 1, 7, "election safety"))
+    report.add_trial(Trial("a node votes twice in a term", 7, "election safety"))
     assert report.problems(**missed) == []  # type: ignore[arg-type]
 
 

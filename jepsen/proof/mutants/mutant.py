@@ -1,4 +1,4 @@
-"""One planted fault, and how it is hunted."""
+"""A planted fault, and the result of a search for it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Mutant(NamedTuple):
     """For a mutant of a property: the property's name, and a mutant of the product that it then fails to report."""
 
     def plant(self) -> Any:
-        """The fault, while a ``with`` block lasts."""
+        """A context manager that applies the fault."""
         return planted(self.function, self.line, self.fault)
 
 
@@ -36,7 +36,6 @@ class Trial(NamedTuple):
     """One hunt for one mutant."""
 
     mutant: str
-    number: int
     seeds: int
     """How many were run, the one that caught it included."""
     about: str
