@@ -88,7 +88,7 @@ def lines(explanation: Explanation, history: Sequence[Operation], numbers: Seque
         return
     if explanation.blocked is not None:
         if explanation.order:
-            yield "  what was answered before can have happened in this order:"
+            yield "  the earlier operations can be linearized in this order:"
             hidden = len(explanation.order) - ORDER_SHOWN
             if hidden > 0:
                 yield f"    ... {hidden} operations, then"

@@ -1,9 +1,7 @@
-"""What a fenced resource must never do, asked of a history directly, without a search.
+"""Checks the history of a fenced resource without a search.
 
-Each property follows from the model of ``models/fenced.py``, so a history that breaks one is illegal.
-The reverse does not hold: together they are weaker than the search. They cost n log n, so they serve
-histories that are too long to search, and they say in words what is wrong. Unknown outcomes count
-as whatever excuses the resource.
+These checks are weaker than searching with ``models/fenced.py``, but take O(n log n) and name the broken rule. Unknown
+outcomes are interpreted in the resource's favor.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ class FenceProperty(StrEnum):
     LOWER_AFTER_HIGHER = "a lower token was accepted after a higher one"
     ACCEPTED_TWICE = "one operation id was accepted twice"
     ACCEPTED_AFTER_DUPLICATE = "an operation id was accepted after it had been called a duplicate"
-    DUPLICATE_OF_NOTHING = "a duplicate was reported of what nobody had applied"
+    DUPLICATE_OF_NOTHING = "an operation that was never applied was reported as a duplicate"
     STALE_FOR_NOTHING = "a token was called stale and nobody had a higher one"
 
 
@@ -73,7 +71,7 @@ def _violations(applies: list[_Apply]) -> Iterator[Violation]:
 
 
 def _lower_after_higher(answered: list[_Apply]) -> Iterator[Violation]:
-    """Requirement 125. A duplicate has passed the fence like one that was accepted."""
+    """A duplicate has passed the fence, like an accepted operation."""
     passed = [each for each in answered if each.answer != Answer.STALE]
     highest: _Apply | None = None
     returned = 0
@@ -102,7 +100,7 @@ def _repeated(answered: list[_Apply]) -> Iterator[Violation]:
 
 
 def _without_reason(applies: list[_Apply], answered: list[_Apply]) -> Iterator[Violation]:
-    """Answers that need an earlier operation which nobody made in time."""
+    """Duplicate or stale answers that no earlier operation justifies."""
     first_use: dict[str | int, int] = {}
     for each in applies:
         if each.answer in (None, Answer.ACCEPTED):

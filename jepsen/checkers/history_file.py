@@ -33,7 +33,7 @@ _KNOWN = _REGISTER | _APPEND | _APPLY
 
 
 class History(NamedTuple):
-    """A file that was read: what happened, and to what kind of object."""
+    """A parsed history and its model."""
 
     operations: list[Operation]
     numbers: list[int]
@@ -58,8 +58,7 @@ def read_history(path: Path) -> History:
 
 
 def parse_history(raw: bytes, name: str) -> History:
-    """The history in ``raw``; ``name`` is the file's in errors. A file without a line is a history too: nothing
-    happened. Raises :class:`HistoryInvalid`."""
+    """Parse a history, which may be empty. Raises :class:`HistoryInvalid`, using ``name`` as the file name."""
     operations: list[Operation] = []
     numbers: list[int] = []
     wrong: list[tuple[int, str]] = []
@@ -93,11 +92,10 @@ def _refuse(name: str, wrong: Sequence[tuple[int, str]]) -> NoReturn:
 
 
 def recognise(operations: Sequence[Operation]) -> tuple[Model, int, str]:
-    """The model that a history's operations name; or, with a text, what does not fit and at which place.
+    """Infer the model. Also returns the index and description of an operation that does not fit, if any.
 
-    ``apply`` makes it a fenced resource, ``append`` or ``sappend`` a string or a list, else it is a
-    register. ``sappend`` is of strings; ``append`` is of strings if anything read or written as a
-    whole is one.
+    ``apply`` means a fenced resource and ``sappend`` a string. ``append`` means a list, unless a string is read or
+    written. The default is a register.
     """
     used = {operation.op for operation in operations}
     if used <= _REGISTER:
@@ -137,26 +135,26 @@ def _object(line: bytes) -> Mapping[str, Any]:
     except json.JSONDecodeError as error:
         raise _Malformed(f"not JSON: {error.msg} at column {error.colno}") from error
     except UnicodeEncodeError as error:
-        raise _Malformed("a lone surrogate is in it, no valid text") from error
+        raise _Malformed("invalid Unicode: a lone surrogate") from error
     except RecursionError as error:
-        raise _Malformed("not JSON that can be read: nested too deeply") from error
+        raise _Malformed("unsupported JSON: nested too deeply") from error
     except _Malformed:
         raise
     except ValueError as error:
-        raise _Malformed(f"not JSON that can be read: {error}") from error
+        raise _Malformed(f"unsupported JSON: {error}") from error
     if not isinstance(value, dict):
         raise _Malformed(f"a line is a JSON object, not {_kind(value)}")
     return value
 
 
 def _no_constant(name: str) -> NoReturn:
-    raise _Malformed(f"not JSON: {name} is no number")
+    raise _Malformed(f"not JSON: {name} is not a number")
 
 
 def _float(text: str) -> float:
     value = float(text)
     if isinf(value):
-        raise _Malformed(f"not JSON that can be read: {text} is too large")
+        raise _Malformed(f"unsupported JSON: {text} is too large")
     return value
 
 
@@ -164,7 +162,7 @@ def _pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in pairs:
         if name in found:
-            raise _Malformed(f"field {name!r} stands twice")
+            raise _Malformed(f"field {name!r} appears twice")
         found[name] = value
     return found
 
@@ -172,10 +170,10 @@ def _pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def _operation(fields: Mapping[str, Any]) -> Operation:
     op = _field(fields, "op", str)
     if op not in _KNOWN:
-        raise _Malformed(f"unknown op {op!r}; known are {', '.join(sorted(_KNOWN))}")
+        raise _Malformed(f"unknown op {op!r}; expected one of {', '.join(sorted(_KNOWN))}")
     status = _status(fields)
     answers = status is Status.OK and op in ("read", "cas", "apply")
-    # An ok without its return is told by its line like any other missing field; null is told by what it means.
+    # A missing ``return`` on an ok is reported here; a null one is reported by validation.
     heard = status is Status.OK if "return" not in fields else fields["return"] is not None
     return Operation(
         process=_field(fields, "process", int, str),
@@ -195,7 +193,7 @@ def _status(fields: Mapping[str, Any]) -> Status:
     try:
         return Status(status)
     except ValueError:
-        raise _Malformed(f"unknown status {status!r}; known are {', '.join(Status)}") from None
+        raise _Malformed(f"unknown status {status!r}; expected one of {', '.join(Status)}") from None
 
 
 def _value(op: str, fields: Mapping[str, Any]) -> object:
@@ -219,7 +217,7 @@ def _token(value: Any) -> int | FencingToken:
         incarnation, term = (str(value.get(name)) for name in FencingToken._fields)
         if (incarnation + term).isascii() and incarnation.isdigit() and term.isdigit():
             return FencingToken(int(incarnation), int(term))
-    raise _Malformed("`token` is a whole number, or incarnation and term as decimal texts")
+    raise _Malformed("`token` is a whole number, or incarnation and term as decimal strings")
 
 
 def _present(fields: Mapping[str, Any], name: str) -> Any:

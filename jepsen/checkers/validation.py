@@ -1,4 +1,4 @@
-"""What a history must be before it can be judged. A recorder that writes nonsense is no finding."""
+"""Rejects malformed histories, so that a recorder's bug is not reported as a violation."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .values import freeze
 
 
 class Problem(NamedTuple):
-    """One operation that cannot be, by its place in the history."""
+    """An invalid operation, by its index in the history."""
 
     place: int
     text: str
@@ -29,7 +29,9 @@ def problems(history: Sequence[Operation], model: Model) -> list[Problem]:
 
 def _problem(operation: Operation, model: Model) -> str:
     if operation.op not in model.operations:
-        return f"{operation.op!r} is no operation of a {model.name}, which has {', '.join(sorted(model.operations))}"
+        return (
+            f"{operation.op!r} is not an operation of a {model.name}, which has {', '.join(sorted(model.operations))}"
+        )
     if operation.return_ is None:
         if operation.status is Status.OK:
             return "is ok and does not return"
@@ -52,8 +54,7 @@ def _crowded(history: Sequence[Operation]) -> Iterator[Problem]:
 
 
 def _overlaps(history: Sequence[Operation]) -> Iterator[Problem]:
-    """A process does one thing after the other, at one key. After an unknown outcome it may go on: that
-    operation is then concurrent with its own later ones, because it may still take effect."""
+    """A process's operations on one key must not overlap, except after an unknown outcome."""
     recorded = [place for place, operation in enumerate(history) if operation.status is not Status.DONE]
     order = sorted(recorded, key=lambda place: own_order(history[place]))
     latest: dict[tuple[int | str, int | str], Operation] = {}

@@ -1,9 +1,6 @@
-"""What an entry of the outbox may do to operations, and what it must do, judged entry by entry
-(docs/lifecycle.md).
+"""Checks each outbox entry against the transition rules (docs/lifecycle.md).
 
-Where a rule itself is wrong, all replicas are wrong alike, and comparing their states does not show it. Here the
-rules stand a second time, as conditions instead of a machine, and a replay of the committed log is held against
-them.
+A bug in the state machine affects all replicas alike, so the rules are deliberately restated here.
 """
 
 from __future__ import annotations
@@ -49,11 +46,11 @@ _COUNTED = (Verdict.FAILED, Verdict.DEAD, Verdict.RETRY, Verdict.UNANSWERED)
 """What counts against the limit of failed attempts."""
 _UNSURE = (Verdict.UNANSWERED, Verdict.UNHEARD)
 _AGAIN = (Verdict.RETRY, Verdict.NOT_ATTEMPTED, *_UNSURE)
-"""What another attempt follows, unless nobody wants it any more."""
+"""Verdicts that lead to another attempt unless the operation is cancelled."""
 
 
 class Standing(NamedTuple):
-    """How an operation stands between two entries."""
+    """An operation's state between two entries."""
 
     state: OperationState
     attempt: int
@@ -64,11 +61,11 @@ class Standing(NamedTuple):
     place: int
     unsure: bool = False
     unwanted: bool = False
-    """It was asked to be cancelled."""
+    """Cancellation was requested."""
 
     def heard_of_all(self, entry: Entry, *, fenced: bool) -> bool:
-        """Every attempt on record has ended, and with a definite word. At a fenced resource the word about an attempt
-        of the leader that speaks is one about all that were lost before."""
+        """Whether every attempt has a definite outcome. At a fenced resource, the current leader's outcome also settles
+        earlier lost attempts."""
         settled = fenced and self.token is not None and self.token.term == entry.term
         return not self.unsure and (settled or not self.lost)
 
@@ -108,8 +105,7 @@ class OutboxRules(Property):
     def _apply(self, replay: Replay, entry: Entry) -> None:
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
         touched = {each.index: (each, standing(each)) for each in _touched(replay, made)}
-        token = None if made is None else replay.machine.tokens.get(getattr(made, "resource", ""))
-        highest = FencingToken(0, 0) if token is None else token.token
+        highest = _active_token(replay, getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
@@ -137,7 +133,8 @@ class OutboxRules(Property):
             self._expect(entry, known, was, was)
             if known is not operation:
                 raise self.broken(f"{_text(entry)} submits {made.operation_id!r} once more, and it is {operation}")
-        if not touched and (operation.index, standing(operation)) != (entry.index, _new(entry.index)):
+        new = Standing(OperationState.COMMITTED, 0, 0, 0, None, b"", entry.index)
+        if not touched and (operation.index, standing(operation)) != (entry.index, new):
             raise self.broken(f"{_text(entry)} submits {made.operation_id!r}, which is {operation}")
 
     def _dispatched(self, entry: Entry, made: Dispatch, touched: Touched, highest: FencingToken) -> None:
@@ -169,7 +166,7 @@ class OutboxRules(Property):
     def _succeeded(
         self, entry: Entry, operation: Operation, was: Standing, row: OutcomeRow, token: FencingToken
     ) -> None:
-        """A fact, whoever says it and whatever has been said since."""
+        """A success counts whichever leader reports it, and however late."""
         higher = token if was.token is None else max(token, was.token)
         then = was._replace(
             state=OperationState.SUCCEEDED, attempt=max(was.attempt, row.attempt), token=higher, result=row.result
@@ -179,7 +176,7 @@ class OutboxRules(Property):
     def _failed(
         self, entry: Entry, operation: Operation, was: Standing, row: OutcomeRow, *, counts: bool, fenced: bool
     ) -> None:
-        """An opinion: it counts if it is the active leader's about the attempt that is under way."""
+        """A failure counts only from the active leader, for the current attempt."""
         verdict = Verdict(row.verdict)
         was_unsure = was.unsure or (counts and verdict in _UNSURE)
         allowed_states: tuple[OperationState, ...] = _AFTER[verdict]
@@ -207,17 +204,15 @@ class OutboxRules(Property):
             after = OperationState.IN_DOUBT if doubtful else OperationState.COMMITTED
             then = was._replace(state=after, lost=was.lost + 1, unsure=was.unsure or made.guarantee != "fenced")
             self._expect(entry, operation, was, then if speaks and left else was)
-        active = replay.machine.tokens.get(made.resource)
-        stands = FencingToken(0, 0) if active is None else active.token
+        stands = _active_token(replay, made.resource)
         if stands != (made.token if speaks else highest):
             raise self.broken(f"{_text(entry)} activates {made.token} at {made.resource}, and {stands} is active there")
 
     def _wished(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
-        """What an operator or a client wants, or what a deadline says."""
+        """Check a cancel, redrive, discard, resolve or expiry."""
         for operation, was in touched.values():
             token = getattr(made, "token", None)
-            active = replay.machine.tokens.get(operation.resource)
-            speaks = token is None or _speaks(entry, token, FencingToken(0, 0) if active is None else active.token)
+            speaks = token is None or _speaks(entry, token, _active_token(replay, operation.resource))
             then = was
             if isinstance(made, Cancel) and speaks:
                 then = _after_cancel(entry, made, operation, was, fenced=_is_fenced(replay, operation))
@@ -235,7 +230,7 @@ class OutboxRules(Property):
             self._expect(entry, operation, was, then)
 
     def _forgotten(self, entry: Entry, replay: Replay) -> None:
-        """Whatever has not ended for good is known still, and something let the others be forgotten."""
+        """Only finished operations are forgotten, and only under a retention policy."""
         machine = replay.machine
         if not any(machine.retention):
             raise self.broken(f"{_text(entry)} forgets operations, and all are to be remembered")
@@ -253,11 +248,12 @@ class OutboxRules(Property):
 
 
 Touched = dict[int, tuple[Operation, Standing]]
-"""By index: operations that an entry speaks of, and how they stood before it."""
+"""By index: the operations that an entry refers to, with their previous state."""
 
 
-def _new(index: int) -> Standing:
-    return Standing(OperationState.COMMITTED, 0, 0, 0, None, b"", index)
+def _active_token(replay: Replay, resource: str) -> FencingToken:
+    active = replay.machine.tokens.get(resource)
+    return FencingToken(0, 0) if active is None else active.token
 
 
 def _is_fenced(replay: Replay, operation: Operation) -> bool:
@@ -270,14 +266,14 @@ def _is_over(entry: Entry, operation: Operation) -> bool:
 
 
 def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Standing, *, fenced: bool) -> Standing:
-    """Cancelled only where nothing that is not on record can have been done, or still be done."""
+    """An operation is cancelled only if no unrecorded attempt can have applied it, or still can."""
     if was.state is OperationState.DISPATCHED:
         return was._replace(unwanted=True)
     if was.state not in _FREE:
         return was
     cancelled, unwanted = was._replace(state=OperationState.CANCELLED, unwanted=True), was._replace(unwanted=True)
     heard = was.heard_of_all(entry, fenced=fenced)
-    if not fenced:  # No resource of a simulated world has been, and is not any more.
+    if not fenced:  # A simulated resource never stops being fenced.
         return cancelled if heard else unwanted._replace(state=OperationState.IN_DOUBT)
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
@@ -288,7 +284,7 @@ def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Standin
 
 
 def _is_open_to(made: Resolve, was: Standing) -> bool:
-    """A dead letter may turn out to have been applied; that it was not is what is believed of it already."""
+    """A dead letter can only be resolved as applied, since it already counts as not applied."""
     mistaken = was.state is OperationState.DEAD and made.finding == Finding.DONE
     return mistaken or was.state is OperationState.IN_DOUBT
 

@@ -1,4 +1,4 @@
-"""An operator: members come and go by what a person would ask of the leader, again where it is refused for now."""
+"""A simulated operator that changes membership and retries refused requests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 ANSWER_WITHIN_NS = 3 * SECOND
 PATIENCE_NS = 20 * SECOND
-"""An operator gives a procedure up after this long, wherever it stands then."""
+"""A procedure is abandoned after this long."""
 REPAIR_PATIENCE_NS = 60 * SECOND
 AGAIN_NS = 300 * MILLISECOND
 NODES_MAX = 10
@@ -34,7 +34,7 @@ class Step(NamedTuple):
 
 
 class Procedure:
-    """Steps one after another. What was asked for and not answered for long is asked for again."""
+    """Runs steps in order, repeating requests that time out."""
 
     def __init__(self, stage: Stage, steps: list[Step], *, within_ns: int = PATIENCE_NS) -> None:
         self._stage = stage
@@ -44,7 +44,7 @@ class Procedure:
         self.ended = False
 
     def go_on(self) -> None:
-        """Look how things stand, ask for what is next, and look again after a while."""
+        """Request the next step and schedule another check."""
         world = self._stage.world
         if world.now_ns > self._deadline_ns:
             self.ended = True
@@ -78,23 +78,23 @@ class Operator:
         self._repaired: dict[str, None] = {}
 
     def add(self, *, absent: bool = False) -> bool:
-        """One new node, as a learner and then as a voter. False if that cannot even be begun.
-
-        ``absent``: its machine is never switched on, and whoever asks does not know that."""
+        """Add a learner and promote it; False if that cannot start. An ``absent`` node is never started."""
         names = self._new_nodes(1, absent=absent)
-        return bool(names) and self._begin(self._adding(names))
+        changes = [Change(ChangeKind.ADD_VOTER, name) for name in names]
+        promotion = Step(changes, lambda configuration: set(names) <= set(configuration.voters))
+        return bool(names) and self._begin([_learning(names), promotion])
 
     def remove(self, name: str) -> bool:
         """Take a member out; where too few would be left, put a new one in its place."""
         configuration = self._configuration()
         if configuration is None or name not in configuration.members or self._stage.damaged:
-            return False  # Where disks are damaged, who is whole is needed.
+            return False  # With damaged disks, every intact member is needed.
         if name in configuration.voters and len(configuration.voters) <= VOTERS_MIN:
             return self._replace([name])
         return self._begin([_removal([name])])
 
     def replace(self, count: int) -> bool:
-        """So many voters by as many new ones, all at once."""
+        """Replace ``count`` voters in one change."""
         configuration = self._configuration()
         if configuration is None or self._stage.damaged:
             return False
@@ -115,8 +115,7 @@ class Operator:
         return any(not procedure.ended for procedure in self.procedures)
 
     def repair(self) -> None:
-        """Members whose disks are lost are replaced, one procedure for each; where no new node may be made, they
-        are only taken out."""
+        """Replace a member whose disk is lost, or just remove it if the node limit is reached."""
         configuration = self._configuration()
         if configuration is None or self.busy:
             return
@@ -128,7 +127,7 @@ class Operator:
                 return
 
     def reduce_to(self, count: int) -> None:
-        """Take out members that are more than were there in the beginning: learners first, and never the leader."""
+        """Shrink to ``count`` voters, keeping the leader and removing all learners."""
         configuration, leader = self._configuration(), self._stage.world.leader()
         if configuration is None or leader is None:
             return
@@ -152,10 +151,6 @@ class Operator:
 
         return self._begin([_learning(new), Step(changes, reached, Transition.IMPLICIT)], within_ns=within_ns)
 
-    def _adding(self, names: list[str]) -> list[Step]:
-        changes = [Change(ChangeKind.ADD_VOTER, name) for name in names]
-        return [_learning(names), Step(changes, lambda configuration: set(names) <= set(configuration.voters))]
-
     def _begin(self, steps: list[Step], *, within_ns: int = PATIENCE_NS) -> bool:
         procedure = Procedure(self._stage, steps, within_ns=within_ns)
         self.procedures.append(procedure)
@@ -167,7 +162,7 @@ class Operator:
         return None if leader is None else leader.raft.configuration
 
     def _new_nodes(self, count: int, *, absent: bool = False) -> list[str]:
-        """Machines that no node has run on before, started; none if there are enough already."""
+        """Create new nodes, or none if that would exceed a limit."""
         world = self._stage.world
         configuration = self._configuration()
         if configuration is None or len(world.names) + count > NODES_MAX:

@@ -1,4 +1,4 @@
-"""The world that a plan asks for: options of the nodes, resources that fail as they do in life, disks, network."""
+"""Builds the simulated world for a plan."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def options_of(settings: Parameters) -> Options:
 
 
 def world_of(plan: Plan) -> World:
-    """Nothing runs in it yet."""
+    """The nodes are not started yet."""
     settings = plan.settings
     world = World(
         plan.seed,
@@ -94,11 +94,7 @@ def world_of(plan: Plan) -> World:
             start_max_ns=int(settings["start_max_ms"]) * MILLISECOND,
         ),
     )
+    skew_s = int(settings["skew_s"])
     for name in world.names:
-        skew(world, name, int(settings["skew_s"]))
+        world.hosts[name].skew_ns = stream(world.seed, f"skew of {name}").randint(-skew_s, skew_s) * SECOND
     return world
-
-
-def skew(world: World, name: str, most_s: int) -> None:
-    """Have the wall clock of a machine show another time, off by so much at the most."""
-    world.hosts[name].skew_ns = stream(world.seed, f"skew of {name}").randint(-most_s, most_s) * SECOND

@@ -16,6 +16,7 @@ from fencepost.jepsen.invariants.reads import Reads
 from fencepost.jepsen.invariants.reference import Reference
 from fencepost.jepsen.invariants.snapshot_equals_replay import SnapshotEqualsReplay
 from fencepost.jepsen.sim.jobs import Invocation, Reply
+from fencepost.jepsen.sim.members import End
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import EntryKind, Snapshot
 from fencepost.raft.core.events import Effects, Read, ReadReady, ReadRefused, SnapshotTaken, Tick
@@ -317,5 +318,5 @@ def test_members_that_come_and_go_break_nothing() -> None:
             it.world.run_for(SECOND)
             question = it.world.change_members(Change(change, "n4"))
             it.world.run_until(lambda question=question: not question.open)  # type: ignore[misc]
-            assert question.index, question
+            assert question.end is End.DONE, question
         it.submit("afterwards")

@@ -68,7 +68,7 @@ def test_why_is_told_on_stderr_with_v() -> None:
     assert run("jepsen", "check", "stale.jsonl").stderr == ""
     assert run("jepsen", "check", "stale.jsonl", "-v").stderr.splitlines() == [
         '  key "x": illegal after 3 steps',
-        "    what was answered before can have happened in this order:",
+        "    the earlier operations can be linearized in this order:",
         "      line 1: process 1 write(1) [1, 2]",
         "    which leaves 1; neither this order nor any other has a place for",
         "      line 3: process 2 read() = null [3, 4]",

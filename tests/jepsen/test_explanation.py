@@ -26,7 +26,7 @@ def test_as_it_is_told() -> None:
     (explanation,) = judge(Register(), *history).explanations
     assert list(lines(explanation, history, [4, 5, 9])) == [
         f'key "x": illegal after {explanation.steps} steps',
-        "  what was answered before can have happened in this order:",
+        "  the earlier operations can be linearized in this order:",
         '    line 4: process 1 write({"a": true}) [1, 2]',
         '  which leaves {"a": true}; neither this order nor any other has a place for',
         "    line 9: process 2 read() = 7 [5, 6]",
