@@ -28,9 +28,9 @@ unexport PYTHONDONTWRITEBYTECODE
 demo: $(VENV)/runtime.stamp
 	$(VENV)/bin/fencepost demo $(ARGS)
 
-# Three at a time: those with real processes wait more than they compute.
+# Four at a time: those with real processes wait more than they compute.
 test: $(VENV)/dev.stamp
-	$(VENV)/bin/pytest -n 3 --dist loadfile $(ARGS)
+	$(VENV)/bin/pytest -n 4 --dist loadfile $(ARGS)
 
 # Caches are kept out of the tree, or not made, so that verifying leaves no trace.
 verify: $(VENV)/dev.stamp
@@ -49,7 +49,7 @@ prove: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.proof prove --trials 1 --workers 2 --out build/prove.json $(ARGS)
 
 endure: $(VENV)/dev.stamp
-	$(VENV)/bin/pytest -n 2 --dist loadfile -m endure $(ARGS)
+	$(VENV)/bin/pytest -n 3 --dist loadfile -m endure $(ARGS)
 
 outbox: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)

@@ -57,6 +57,17 @@ def pytest_configure() -> None:
         del os.environ[name]
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keep the modules and thousands of test items out of the many full garbage collections that tests cause."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.fixture(autouse=True)
 def asyncio_complaints() -> Iterator[list[str]]:
     """Fail a test after which asyncio complained (scenario S41). A test that means to provoke a
@@ -80,6 +91,7 @@ def collect_garbage_after_module() -> Iterator[None]:
     """An unretrieved exception is only noticed when its task is collected: do so close to the cause."""
     yield
     gc.collect()
+    gc.freeze()
     found = _COMPLAINTS.lines[:]
     _COMPLAINTS.lines.clear()
     assert not found, "asyncio complained after the last test of this file: " + "; ".join(found)

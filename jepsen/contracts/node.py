@@ -19,7 +19,7 @@ import structlog
 
 from ...raft.core.errors import DuplicateGeneration, FencepostError, Outcome, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
-from ...raft.effects.handlers import EffectContext
+from ...raft.handlers import EffectContext
 from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee, QueryableResource, Resource
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from .steps import Ended, Stepper

@@ -6,8 +6,8 @@ import hashlib
 from collections.abc import Callable
 
 from ...raft.core.options import MILLISECOND, SECOND, Options
-from ...raft.effects.handlers import Permanent, Retryable
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
+from ...raft.handlers import Permanent, Retryable
 from ...raft.outbox.codec import Retention
 from ...raft.ports import Attempt, Guarantee
 from ..sim.resource import ResourceSpec

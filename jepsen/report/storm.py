@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from ...raft.core.errors import FencepostError, Outcome, ResourceUnavailable
 from ...raft.core.options import MILLISECOND, SECOND
-from ...raft.effects.handlers import Retryable
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...raft.effects.resource_session import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
+from ...raft.handlers import Retryable
 from ...raft.outbox.codec import Command, encode
 from ...raft.outbox.operation import Operation
 from ...raft.ports import Answer, Attempt, Guarantee, SubmitRequest, Wait

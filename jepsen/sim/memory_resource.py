@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
-from ...raft.effects.handlers import Permanent, Retryable
+from ...raft.handlers import Permanent, Retryable
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ...resources.common.asking import UNTOLD, answer, still_holds
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence

@@ -10,8 +10,8 @@ from typing import Any, Generic, Protocol, TypeVar, get_type_hints, overload
 import msgspec
 
 from ...raft.core.errors import CommandInvalid, ConfigurationError
-from ...raft.effects.handlers import EffectContext, Retryable
 from ...raft.effects.policy import RetryPolicy
+from ...raft.handlers import EffectContext, Retryable
 from ...raft.values import InvalidValue, dumps, encode, plain, typed_decoder
 from ...resources.python.adapter import Handler
 

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
         WrongState,
     )
     from .raft.core.token import FencingToken
-    from .raft.effects.handlers import ClaimContext, EffectContext, Permanent, Retryable
+    from .raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
     from .raft.outbox import codec as _codec
     from .raft.ports import (
         Answer,
@@ -185,13 +185,13 @@ _HOMES = {
     "Attempt": "raft.ports",
     "AttemptOutcome": "raft.ports",
     "AttemptStatus": "raft.ports",
-    "ClaimContext": "raft.effects.handlers",
+    "ClaimContext": "raft.handlers",
     "Client": "transport.client.api",
     "Codec": "runtime.embedding.codec",
     "Command": "raft.outbox.codec",
     "Committed": "runtime.embedding.values",
     "Effect": "runtime.embedding.effects",
-    "EffectContext": "raft.effects.handlers",
+    "EffectContext": "raft.handlers",
     "ExactNumber": "raft.values",
     "Fence": "raft.ports",
     "FencingToken": "raft.core.token",
@@ -204,13 +204,13 @@ _HOMES = {
     "NodeSettings": "runtime.embedding.settings",
     "NodeStatus": "runtime.embedding.values",
     "Outbox": "runtime.embedding.outbox",
-    "Permanent": "raft.effects.handlers",
+    "Permanent": "raft.handlers",
     "PythonEffect": "resources.python.adapter",
     "PythonResource": "resources.python.adapter",
     "Resource": "raft.ports",
     "Retention": "runtime.embedding.envelope",
     "Retry": "runtime.embedding.definitions",
-    "Retryable": "raft.effects.handlers",
+    "Retryable": "raft.handlers",
     "StateMachine": "runtime.embedding.machine",
     "SyncClient": "transport.client.sync",
     "Wait": "raft.ports",

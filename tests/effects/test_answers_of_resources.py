@@ -9,7 +9,7 @@ import pytest
 
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.batch import RESULT_BYTES_MAX
-from fencepost.raft.effects.handlers import Permanent
+from fencepost.raft.handlers import Permanent
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, Wait
 

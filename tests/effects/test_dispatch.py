@@ -9,8 +9,8 @@ import pytest
 
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.effects.batch import OUTCOME_BYTES_MAX
-from fencepost.raft.effects.handlers import Permanent, Retryable
 from fencepost.raft.effects.policy import RetryPolicy
+from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Attempt, Guarantee, Wait
 

@@ -8,8 +8,8 @@ import pytest
 
 from fencepost.raft.core.errors import StaleLeader
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.handlers import Retryable
 from fencepost.raft.effects.policy import RetryPolicy
+from fencepost.raft.handlers import Retryable
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, AttemptOutcome, Guarantee, Wait
 

@@ -10,8 +10,8 @@ import pytest
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects import dispatcher, queue
-from fencepost.raft.effects.handlers import Permanent, Retryable
 from fencepost.raft.effects.policy import ActivationPolicy, RetryPolicy
+from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.ports import Attempt, AttemptOutcome, Guarantee, Wait
 
 from ..node.world import ResourceSpec, SimNode, World

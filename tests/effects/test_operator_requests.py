@@ -8,8 +8,8 @@ import pytest
 
 from fencepost.raft.core.errors import CommandInvalid, NotFound, NotLeader, WrongState
 from fencepost.raft.effects.dispatcher import Dispatcher
-from fencepost.raft.effects.handlers import Retryable
 from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
+from fencepost.raft.handlers import Retryable
 from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, SubmitRequest, Wait

@@ -39,6 +39,7 @@ def of_the_process() -> dict[str, Any]:
 
 @pytest.mark.filterwarnings("ignore:.*get_event_loop_policy:DeprecationWarning")  # Read by this test alone.
 def test_nothing_is_left_of_three_nodes_and_nothing_of_the_process_is_changed(tmp_path: Path) -> None:
+    gc.unfreeze()  # What the suite has frozen would blur the count.
     before = of_the_process()
     threads = set(threading.enumerate())
     descriptors = set(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else set()

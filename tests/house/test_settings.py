@@ -37,6 +37,7 @@ def test_pyright_is_told_the_real_folders(settings: dict[str, Any]) -> None:
     assert set(FOLDERS) <= set(settings["pyright"]["include"])
 
 
+@pytest.mark.endure
 def test_coverage_counts_modules_that_nobody_imports(tmp_path: Path) -> None:
     """Measured, not read: a run that imports nothing must list every module of the folders."""
     data = f"--data-file={tmp_path / 'data'}"

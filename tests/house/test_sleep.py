@@ -37,7 +37,7 @@ def sleeps(source: str, file: str) -> Iterator[tuple[str, int]]:
         for child in ast.iter_child_nodes(node):
             yield from walk(child, function)
 
-    return walk(ast.parse(source), "module")
+    return walk(ast.parse(source if "sleep" in source else ""), "module")
 
 
 def test_no_test_sleeps() -> None:

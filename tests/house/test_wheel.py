@@ -61,12 +61,24 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def owner(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A fresh environment with the wheel in it, beside the owner's own modules. Its interpreter."""
     place = tmp_path_factory.mktemp("owner") / "venv"
-    venv.create(place, with_pip=True, symlinks=True)
+    venv.create(place, symlinks=True)
     python = place / "bin" / "python"
     packages = Path(run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))", cwd=place).strip())
     for name in OWNERS_MODULES:
         (packages / f"{name}.py").write_text("OWNER = 'not fencepost'\n")
-    run(python, "-m", "pip", "install", "--quiet", "--no-index", "--no-deps", wheel, cwd=place)
+    run(
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        python,
+        "install",
+        "--no-index",
+        "--no-deps",
+        "--no-compile",
+        wheel,
+        cwd=place,
+    )
     # The dependencies are lent by the environment that runs the tests. A line in a .pth file adds a
     # folder without reading the .pth files in it, so an editable fencepost there stays out of reach.
     (packages / "lent.pth").write_text("".join(f"{path}\n" for path in site.getsitepackages()))
@@ -131,6 +143,7 @@ def test_the_command_is_installed(owner: Path, tmp_path: Path) -> None:
     assert "0.1.0" in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
 
 
+@pytest.mark.endure
 def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Path) -> None:
     """With the sources out of reach: only the tests are copied."""
     shutil.copytree(ROOT / "tests", tmp_path / "tests", ignore=shutil.ignore_patterns("__pycache__"))

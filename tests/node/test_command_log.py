@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.handlers import Retryable
 from fencepost.raft.effects.policy import RetryPolicy
+from fencepost.raft.handlers import Retryable
 from fencepost.raft.node.command_log import (
     LINES_A_SECOND,
     LINES_AT_ONCE,

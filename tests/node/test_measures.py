@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.effects.handlers import Permanent, Retryable
 from fencepost.raft.effects.policy import RetryPolicy
+from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.node.events import RECENT_EVENTS_KEPT
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, Wait

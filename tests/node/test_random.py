@@ -10,7 +10,7 @@ from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.options import MILLISECOND, SECOND
-from fencepost.raft.effects.handlers import Retryable
+from fencepost.raft.handlers import Retryable
 
 from .test_snapshots import SMALL
 from .world import POLICY

@@ -207,7 +207,7 @@ def test_s05_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_ali
 @pytest.mark.parametrize(
     ("effects", "words"),
     [
-        (Effects(take_snapshot=LABEL), "snapshot of 7 asked for, and 5 is applied"),
+        (Effects(take_snapshot=LABEL), "snapshot of 7 requested, but 5 is applied"),
         (Effects(restore=RECEIVED), "restore to 5, and 5 is applied"),
         (Effects(restore=RECEIVED._replace(last_index=4)), "restore to 4, and 5 is applied"),
     ],

@@ -36,6 +36,7 @@ def digests(hash_seed: str) -> str:
     return done.stdout
 
 
+@pytest.mark.endure
 def test_a_seed_is_the_same_run_in_another_process_with_other_hashes() -> None:
     assert digests("1") == digests("2") != ""
 
@@ -85,6 +86,7 @@ def test_leaving_a_fault_out_leaves_the_rest_as_it_was() -> None:
     assert whole.world.trace.digest() == without.world.trace.digest()
 
 
+@pytest.mark.endure
 def test_a_failing_seed_is_shrunk_to_a_command_that_fails_alike() -> None:
     """A mutant makes it fail; what is left of the plan is all that is needed for that."""
     mutant = "resources are not claimed"
