@@ -17,7 +17,7 @@ from fencepost.raft.outbox.codec import Command
 
 from .support import Load, audit, credit, unfinished
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 PLANTED = """
 import sys, time
@@ -105,7 +105,6 @@ async def test_a_part_that_raises_takes_the_node_down_s41(make_cluster: Callable
     assert unfinished(found.machine) == []
 
 
-@pytest.mark.endure
 async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(command=node_command(PLANTED + RAISING))
     cluster.start()
@@ -119,7 +118,6 @@ async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: C
     assert [line for line in lines if line["event"] == "node failed" and "planted into peer sender" in line["error"]]
 
 
-@pytest.mark.endure
 async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable[..., LocalCluster]) -> None:
     """The node ends, or that connection alone does; the client hears of it within its deadline either way."""
     cluster = make_cluster(nodes=["n1"], command=node_command(PLANTED + RAISING))
@@ -137,7 +135,6 @@ async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable
         assert (await client.submit(credit("during"))).state == "succeeded"
 
 
-@pytest.mark.endure
 async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop_s07_s45(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
@@ -167,7 +164,6 @@ async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop_s07_s45(
     assert unfinished(found.machine) == []
 
 
-@pytest.mark.endure
 async def test_a_blocked_loop_costs_the_leadership_and_acts_no_more_s40(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:

@@ -40,6 +40,8 @@ from . import (
 from .planting import planted
 from .test_planted import Fault
 
+pytestmark = pytest.mark.endure
+
 FAULTS = (
     # -- configurations and their quorums
     Fault(

@@ -16,6 +16,8 @@ from fencepost.raft.ports import Attempt, AttemptOutcome, Guarantee, Wait
 
 from ..node.world import ResourceSpec, SimNode, World
 
+pytestmark = pytest.mark.endure
+
 LANES, EACH = 10, 40
 SECOND = 1_000_000_000
 OPTIONAL = ActivationPolicy(required=False)

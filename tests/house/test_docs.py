@@ -204,9 +204,8 @@ def free_distance(ports: set[int]) -> int:
 
 
 def _page(page: Path) -> Any:
-    """Pages that start nodes are slow, so only the two that every reader tries run in the quick suite."""
-    starts_nodes = any(re.search(r" &$", block.text, re.MULTILINE) for block in blocks(page, ROOT))
-    slow = starts_nodes and page_id(page) not in {"README.md", "docs/quickstart.md"}
+    """Only the two pages that every reader tries run in the quick suite."""
+    slow = page_id(page) not in {"README.md", "docs/quickstart.md"}
     return pytest.param(page, marks=[pytest.mark.endure] if slow else [])
 
 

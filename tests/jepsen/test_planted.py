@@ -22,6 +22,8 @@ from .building import judge
 from .objects import KINDS
 from .test_oracle import compare, near, small
 
+pytestmark = pytest.mark.endure
+
 
 def by_hand() -> None:
     """Every history of test_register, test_append and test_fenced."""

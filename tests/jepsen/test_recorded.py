@@ -17,6 +17,8 @@ from .objects import KINDS
 from .oracle import explains
 from .recorder import Recording, record
 
+pytestmark = pytest.mark.endure
+
 SEEDS = 12
 PROVE_SEEDS = 200
 
@@ -53,7 +55,6 @@ def test_recordings_are_legal(kind: str) -> None:
     all_are_legal(kind, 0, SEEDS)
 
 
-@pytest.mark.endure
 @pytest.mark.parametrize("kind", KINDS)
 def test_many_recordings_are_legal(kind: str) -> None:
     all_are_legal(kind, SEEDS, PROVE_SEEDS)

@@ -30,7 +30,7 @@ from .subjects import attempt, token
 
 __all__ = ["postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 SOURCES = Path(__file__).resolve().parents[2] / "src"
 CHILD = Path(__file__).with_name("child_postgres.py")

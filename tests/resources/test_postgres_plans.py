@@ -17,7 +17,7 @@ from .subjects import attempt, token
 
 __all__ = ["postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 ROWS = 20_000
 BATCHES = 12
@@ -103,7 +103,6 @@ async def test_a_batch_reads_what_is_its_own_of_a_ledger_that_nobody_has_counted
         ("FORGET_LANES", "cut AS MATERIALIZED", "cut AS", (Dedupe.ORDERED_LANE, FEW_LANES)),
     ],
 )
-@pytest.mark.endure
 async def test_the_count_tells_a_plan_that_reads_the_whole_ledger(
     postgres: PostgresServer,
     monkeypatch: pytest.MonkeyPatch,

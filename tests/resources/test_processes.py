@@ -22,6 +22,8 @@ from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
 
 from .child import SCHEMA, SQL, attempt_at
 
+pytestmark = pytest.mark.endure
+
 SOURCES = Path(__file__).resolve().parents[2] / "src"
 CHILD = Path(__file__).with_name("child.py")
 
@@ -196,7 +198,6 @@ def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.endure
 def test_killed_at_any_moment(leaders: Leaders, seed: int) -> None:
     """Leader after leader, each killed after a few answers: what was answered is there, nothing twice."""
     chance = random.Random(seed)

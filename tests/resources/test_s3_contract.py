@@ -15,7 +15,7 @@ from .subjects import Subject
 
 __all__ = ["s3", "s3_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(1, 8))]
 

@@ -7,8 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from .short_life import live
 from .watching import SECOND, begun
+
+pytestmark = pytest.mark.endure
 
 ROOT = Path(__file__).resolve().parents[2]
 

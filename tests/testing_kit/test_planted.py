@@ -19,6 +19,8 @@ from fencepost.testing import Report, World, effect_contract
 from . import handlers
 from .handlers import KnownToTheNodeAlone, Ledger, LedgerWorld
 
+pytestmark = pytest.mark.endure
+
 Written = Callable[[Ledger, EffectContext, Any], Any]
 
 
@@ -38,7 +40,6 @@ RIGHT = [
 ]
 
 
-@pytest.mark.endure
 @pytest.mark.parametrize(("handler", "guarantee", "ordered"), RIGHT)
 def test_a_right_one_is_shown_to_be_what_it_is(handler: Written, guarantee: str, ordered: bool) -> None:
     report = report_on(handler, guarantee, ordered=ordered)
@@ -52,7 +53,6 @@ def test_a_right_one_is_shown_at_a_few_of_its_steps() -> None:
     assert report.shown == "fenced"
 
 
-@pytest.mark.endure
 def test_a_handler_is_shown_to_be_more_than_it_says() -> None:
     assert report_on(handlers.fenced, "keyed").shown == "fenced"
 
@@ -85,7 +85,6 @@ WRONG = [
 ]
 
 
-@pytest.mark.endure
 @pytest.mark.parametrize(("handler", "declared", "shown", "cells"), WRONG)
 def test_each_wrong_one_is_found_by_its_cells_and_no_others(
     handler: Written, declared: str, shown: str | None, cells: set[str]
