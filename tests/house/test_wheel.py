@@ -148,7 +148,7 @@ def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Pa
     """With the sources out of reach: only the tests are copied."""
     shutil.copytree(ROOT / "tests", tmp_path / "tests", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
-    pytest_options = ("-o", "pythonpath=", "-p", "no:cacheprovider", "-q")
+    pytest_options = ("-o", "pythonpath=", "-p", "no:cacheprovider", "-q", "--basetemp", tmp_path / "temporary")
     printed = run(owner, "-m", "pytest", *pytest_options, *RUN_AGAINST_WHEEL, cwd=tmp_path)
     assert " passed" in printed.splitlines()[-1], printed
 
