@@ -217,9 +217,10 @@ def id_text(operation_id: object) -> str:
 
 def _checked_proposal(data: object) -> bytes:
     """Raises :class:`CommandInvalid` for data that would spoil the frame it shares with other requests."""
-    if not isinstance(data, bytes | bytearray | memoryview):
-        raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")
-    data = bytes(data)  # The length of a memoryview counts items, not bytes.
+    if type(data) is not bytes:
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")
+        data = bytes(data)  # The length of a memoryview counts items, not bytes.
     if len(data) > PAYLOAD_BYTES_MAX:
         raise CommandInvalid(
             f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
