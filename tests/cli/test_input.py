@@ -72,6 +72,7 @@ def test_a_problem_with_the_file_is_reported_once(tmp_path, data, good, message)
     assert message in problem
 
 
+@pytest.mark.endure
 def test_a_huge_line_is_refused_in_bounded_memory(tmp_path):
     block = gzip.compress(b"x" * RECORD_CHARACTERS_MAX, 1)
     tracemalloc.start()

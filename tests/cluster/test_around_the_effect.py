@@ -82,6 +82,7 @@ async def test_killed_around_the_external_call_s50(make_cluster: Callable[..., L
         assert (victim.attempt, victim.lost, victim.failures) == (2, 1, 0), point
 
 
+@pytest.mark.endure
 async def test_a_frozen_leaders_late_write_is_refused_s47(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()

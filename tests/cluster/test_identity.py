@@ -34,6 +34,7 @@ async def _refused(cluster: LocalCluster, node: str) -> str:
     return cluster.log_path(node).read_text()
 
 
+@pytest.mark.endure
 async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own_s56_s57(make_cluster):
     cluster = make_cluster(nodes=["n1"])
     cluster.start()

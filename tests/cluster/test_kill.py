@@ -109,6 +109,6 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
     assert len(acknowledged) > 100
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.endure)])
-async def test_all_nodes_killed_and_restarted_with_a_late_third_s03(make_cluster, rounds):
-    await _restart_all(make_cluster(), seed=2 + rounds, rounds=rounds)
+@pytest.mark.endure
+async def test_all_nodes_killed_and_restarted_with_a_late_third_s03(make_cluster):
+    await _restart_all(make_cluster(), seed=4, rounds=6)

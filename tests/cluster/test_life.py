@@ -97,6 +97,7 @@ def states(shown: dict[str, Any]) -> list[str]:
     return [step["state"] for step in shown["history"]]
 
 
+@pytest.mark.endure
 async def test_the_life_of_commands_over_two_dead_leaders_s50_s51_s52(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:

@@ -50,6 +50,7 @@ def _compare(replay: ModuleType, conformance_folder: Path, name: str) -> tuple[i
     return points, differences
 
 
+@pytest.mark.endure
 def test_every_transcript_agrees_at_every_quiet_point(replay: ModuleType, conformance_folder: Path) -> None:
     names = sorted(path.stem for path in (conformance_folder / "transcripts").glob("*.txt"))
     assert names

@@ -77,6 +77,7 @@ def run(seed):
     return world
 
 
+@pytest.mark.endure
 def test_seeds():
     worlds = [run(seed) for seed in range(6)]
     configurations = [each for world in worlds for each in world.configurations()]

@@ -199,6 +199,7 @@ def cut_off(world: Cluster) -> None:
 @pytest.mark.parametrize(
     "trouble", [kill, *(pytest.param(each, marks=pytest.mark.endure) for each in (depose, cut_off))]
 )
+@pytest.mark.endure
 def test_s24_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Callable[[Cluster], None]) -> None:
     """At every step of the change. The world sees to it that both majorities have the joint entry on their
     disks before it counts, and that there is one change at a time."""

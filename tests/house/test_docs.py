@@ -204,8 +204,8 @@ def free_distance(ports: set[int]) -> int:
 
 
 def _page(page: Path) -> Any:
-    """Only the two pages that every reader tries run in the quick suite."""
-    slow = page_id(page) not in {"README.md", "docs/quickstart.md"}
+    """Only the README runs in the quick suite."""
+    slow = page_id(page) != "README.md"
     return pytest.param(page, marks=[pytest.mark.endure] if slow else [])
 
 

@@ -15,6 +15,8 @@ import pytest
 
 from .tree import FOLDERS, ROOT, copy_sources, package_files
 
+pytestmark = pytest.mark.endure
+
 RUN_AGAINST_WHEEL = (
     *("tests/core/test_scenarios.py", "tests/core/test_election.py"),
     *("tests/outbox/test_machine.py", "tests/outbox/test_snapshot.py"),
@@ -143,7 +145,6 @@ def test_the_command_is_installed(owner: Path, tmp_path: Path) -> None:
     assert "0.1.0" in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
 
 
-@pytest.mark.endure
 def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Path) -> None:
     """With the sources out of reach: only the tests are copied."""
     shutil.copytree(ROOT / "tests", tmp_path / "tests", ignore=shutil.ignore_patterns("__pycache__"))
@@ -153,7 +154,6 @@ def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Pa
     assert " passed" in printed.splitlines()[-1], printed
 
 
-@pytest.mark.endure
 def test_the_wheel_installs_with_what_it_asks_for(wheel: Path, tmp_path: Path) -> None:
     """Nothing lent: the dependencies come from the index, as they do for a user."""
     venv.create(tmp_path / "venv", with_pip=True, symlinks=True)

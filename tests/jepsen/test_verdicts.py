@@ -31,6 +31,7 @@ def test_every_verdict_is_theirs(verdicts: dict[Path, str]) -> None:
     assert found == verdicts
 
 
+@pytest.mark.endure
 def test_the_verdicts_hold_however_the_lines_are_ordered(verdicts: dict[Path, str]) -> None:
     for path, verdict in verdicts.items():
         history = read_history(path)

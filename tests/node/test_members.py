@@ -376,6 +376,7 @@ def test_a_promotion_whose_leader_is_lost_says_that_the_node_is_a_learner_now() 
         assert error.next_step == "fencepost member promote n4"
 
 
+@pytest.mark.endure
 def test_whoever_never_came_is_told_of_as_that_whenever_the_time_is_over() -> None:
     """Not as unknown, because it was just being tried once more."""
     with World(seed=20) as world:

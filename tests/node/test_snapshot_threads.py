@@ -137,6 +137,7 @@ def filled() -> OutboxMachine:
     return script.machine
 
 
+@pytest.mark.endure
 def test_neither_taking_nor_sending_nor_restoring_looks_at_an_operation_on_the_loop(busy: list[Runner]) -> None:
     one, other = Node(filled()), Node(OutboxMachine())
     busy += [one.runner, other.runner]

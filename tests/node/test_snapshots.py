@@ -192,6 +192,7 @@ def test_s19_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
 
 
 @pytest.mark.parametrize("moment", range(0, 60, 3))
+@pytest.mark.endure
 def test_s20_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(moment: int) -> None:
     """Taking, publishing, compacting; receiving, publishing, resetting: after it the node goes on as the others."""
     with World(seed=5, options=SMALL) as world:

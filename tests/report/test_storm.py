@@ -51,6 +51,7 @@ def check(seen: Storm) -> None:
     assert sum(seen.calls_each_second(SLOW)[5:7]) == 4, "it is used as far as it may be"
 
 
+@pytest.mark.endure
 def test_s53_failovers_under_pending_commands_make_no_storm() -> None:
     seen = storm(seed=2, pending=SMALL)
     check(seen)

@@ -65,6 +65,7 @@ def test_values_reach_redis_and_come_back(redis):
     round_trips(RedisSubject(redis).node(effects={"credit": [["SET", "k:{s}", DOCUMENT], ["GET", "k:{s}"]]}), arrived)
 
 
+@pytest.mark.endure
 def test_values_reach_s3_and_survive_later_batches(s3):
     history = []
 

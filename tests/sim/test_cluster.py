@@ -20,6 +20,7 @@ RESOURCES = (
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
+@pytest.mark.endure
 def test_under_load_every_command_is_done_once_and_all_states_are_equal(nodes: int) -> None:
     with World(2, nodes, resources=RESOURCES, observers=[Sound()]) as world:
         world.start_all()

@@ -216,6 +216,7 @@ def test_a_trimmed_log_reads_the_same_for_a_reader_and_in_the_next_life() -> Non
     assert (found.commit_index, found.previous_term) == (20, 1)
 
 
+@pytest.mark.endure
 def test_s10_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> None:
     """Vote, term, index: nothing else says them any more."""
     disk = trimmed()

@@ -29,6 +29,7 @@ def told(explored: Explored) -> str:
     return f"{explored.boundaries} boundaries, {explored.states} distinct states, {explored.judged} judged: {kinds}"
 
 
+@pytest.mark.endure
 def test_s14_a_slice_of_all_crashes_leaves_what_was_promised() -> None:
     explorer = Explorer(every=3, again_every=30)
     for seed in (1, 2):

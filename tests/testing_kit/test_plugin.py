@@ -51,6 +51,7 @@ def run_pytest(folder: Path, text: str, *options: str) -> str:
     return run.stdout + run.stderr
 
 
+@pytest.mark.endure
 def test_the_fixture_fails_where_the_contract_is_violated_and_sums_up(tmp_path: Path) -> None:
     printed = run_pytest(
         tmp_path,
