@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 from fencepost.transport.client.api import Client
 from fencepost.transport.client.reroutes import Reroutes
@@ -37,8 +38,7 @@ async def test_a_client_that_is_sent_to_another_node_counts_one() -> None:
         assert client.reroutes.count == 0
         old.script, new.script = follow, done
         old.hint = new.address
-        loop = asyncio.get_running_loop()
-        started = loop.time()
+        started = time.monotonic()
         await asyncio.gather(*(client.submit(command(f"c{number}")) for number in range(5)))
         assert client.reroutes.count == 1
-        assert 0 < client.reroutes.longest_s <= loop.time() - started
+        assert 0 < client.reroutes.longest_s <= time.monotonic() - started
