@@ -3,21 +3,33 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ..core.configuration import Configuration
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
+from ..core.token import FencingToken, token_json
+from ..ports import Attempt
 from .observers import LoopObserver
 
 RECENT_EVENTS_KEPT = 256
+REFUSED_ATTEMPTS_KEPT = 100
+"""Per event. The resource's own ledger has the rest."""
 
 
 class RecentEvents(LoopObserver):
     """A bounded list of numbered events."""
 
-    def __init__(self, node_id: str, time_ns: Callable[[], int], stale_refusals: Mapping[str, int]) -> None:
-        """``time_ns`` is for display only. ``stale_refusals`` counts refusals of this node's token by resource."""
+    def __init__(
+        self,
+        node_id: str,
+        time_ns: Callable[[], int],
+        stale_refusals: Mapping[str, int],
+        refused: Callable[[str], list[tuple[FencingToken, Sequence[Attempt]]]] = lambda resource: [],
+    ) -> None:
+        """``time_ns`` is for display only. ``stale_refusals`` counts refusals of this node's token by resource, and
+        ``refused`` gives a resource's list of refused batches, which this object empties."""
+        self._refused = refused
         self._node_id = node_id
         self._time_ns = time_ns
         self._stale_refusals = stale_refusals
@@ -69,5 +81,15 @@ class RecentEvents(LoopObserver):
             for resource, count in self._stale_refusals.items():
                 before = self._refusals_seen.get(resource, 0)
                 if count > before:
-                    self._record("stale-refused", resource=resource, times=count - before)
+                    self._record_refusal(resource, count - before)
             self._refusals_seen = dict(self._stale_refusals)
+
+    def _record_refusal(self, resource: str, times: int) -> None:
+        batches = self._refused(resource)
+        attempts = [
+            {"id": attempt.operation_id, "attempt": attempt.number, "token": token_json(token)}
+            for token, batch in batches
+            for attempt in batch
+        ]
+        batches.clear()
+        self._record("stale-refused", resource=resource, times=times, attempts=attempts[:REFUSED_ATTEMPTS_KEPT])
