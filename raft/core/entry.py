@@ -20,13 +20,18 @@ class EntryKind(IntEnum):
     """
 
     NO_OP = 0
-    """The entry a leader appends at the start of its term (Raft thesis section 3.6.2, 6.4)."""
+    """The entry a leader appends at the start of its term (Raft thesis section 3.6.2, 6.4). At index 1 it may carry
+    the feature level of a new cluster."""
     CONFIGURATION = 1
     """A cluster configuration (Raft thesis section 4). In force as soon as it is in the log."""
     OUTBOX = 2
     """A command of the replicated outbox, or an entry its leader made about one."""
     EMBEDDED = 3
     """A command of the embedder's own state machine."""
+    CLUSTER = 4
+    """A change of the feature level or of access state. From feature level 2."""
+    COORDINATION = 5
+    """A change of a scope or its lease. From feature level 2."""
 
 
 class Entry(NamedTuple):

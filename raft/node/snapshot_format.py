@@ -13,9 +13,10 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
+from ..core.entry import EntryKind
 from ..core.errors import StorageCorrupt, StorageFormatUnknown
 
 T = TypeVar("T")
@@ -48,14 +49,18 @@ def encode_snapshot(machines: Sequence[tuple[int, Iterable[bytes]]]) -> Iterator
     yield _TAIL.pack(_TAIL_TYPE, count, hasher.digest())
 
 
-def decode_snapshot(contents: Iterable[bytes], readers: Mapping[int, Callable[[Iterator[bytes]], T]]) -> dict[int, T]:
-    """Decode and verify a snapshot. Returns each reader's result by entry kind.
+def decode_snapshot(
+    contents: Iterable[bytes], readers: Mapping[int, Callable[[Iterator[bytes]], T]], optional: Collection[int] = ()
+) -> dict[int, T]:
+    """Decode and verify a snapshot. Returns each reader's result by entry kind. ``optional`` kinds may be absent.
 
     Raises :class:`StorageCorrupt`, or :class:`StorageFormatUnknown` for a newer version or different machines.
     """
     source = _Source(contents)
     kinds = _read_head(source)
-    if sorted(kinds) != sorted(readers):
+    if not set(readers) - set(optional) <= set(kinds) <= set(readers):
+        if kinds[:1] == [EntryKind.CLUSTER] and kinds[0] in readers:
+            readers[kinds[0]](_Chunks(source).of(kinds[0]))  # For a later level, its error names the version needed.
         raise StorageFormatUnknown(
             f"snapshot of the machines for entry kinds {kinds}; this version has those for {sorted(readers)}",
             next_step="install the version that wrote it",

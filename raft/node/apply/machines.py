@@ -9,6 +9,7 @@ from ...core.entry import Entry, EntryKind
 from ...core.errors import UnknownEntry
 from ...ports import Machine
 from ..snapshot_format import decode_snapshot, encode_snapshot
+from .cluster import ClusterMachine
 from .digests import POINT_ENTRIES, Digests
 
 RAFTS_OWN = frozenset({int(EntryKind.NO_OP), int(EntryKind.CONFIGURATION)})
@@ -36,6 +37,14 @@ class DigestingMachine(Protocol):
         """A short digest whose first byte is its version. Must be fast: it runs on the node's loop."""
 
 
+@runtime_checkable
+class LevelAwareMachine(Protocol):
+    """A machine whose behaviour depends on the feature level."""
+
+    def level_raised(self, level: int, index: int) -> None:
+        """Called in log order, as entry ``index`` is applied. Not called on restore: keep it in the snapshot."""
+
+
 class PreparedState(NamedTuple):
     """The decoded and verified state of all machines in a snapshot."""
 
@@ -50,18 +59,42 @@ class PreparedState(NamedTuple):
 
 
 class Applier:
-    """Passes each entry to the machine for its kind. An unknown or failing entry stops the node: none is skipped."""
+    """Passes each entry to the machine for its kind. An unknown or failing entry stops the node: none is skipped.
+
+    A machine with a ``since_level`` attribute is left out of applying, snapshots and digests below that feature level.
+    """
 
     def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
         """``point_entries``: digests of the state are taken at the multiples of this index."""
-        self._machines = {int(kind): machines[kind] for kind in sorted(machines)}
-        self._apply = {kind: machine.apply for kind, machine in self._machines.items()}
+        self.cluster = ClusterMachine()
+        # The cluster's state comes first in a snapshot, so that a reader learns the level before anything else.
+        self._all: dict[int, Machine] = {int(EntryKind.CLUSTER): self.cluster}
+        self._all |= {int(kind): machines[kind] for kind in sorted(machines)}
+        self._activate()
         self.last_applied = 0
+        self._point_entries = point_entries
+        self._points: list[tuple[int, Digests]] = []
+
+    def _at_level(self, level: int) -> dict[int, Machine]:
+        return {kind: machine for kind, machine in self._all.items() if getattr(machine, "since_level", 1) <= level}
+
+    def _activate(self) -> None:
+        self._machines = self._at_level(self.cluster.level)
+        self._apply = {kind: machine.apply for kind, machine in self._machines.items()}
+        self._apply[int(EntryKind.CLUSTER)] = self._apply_cluster
         self._digesting = {
             kind: machine for kind, machine in self._machines.items() if isinstance(machine, DigestingMachine)
         }
-        self._point_entries = point_entries
-        self._points: list[tuple[int, Digests]] = []
+
+    def _apply_cluster(self, entry: Entry) -> bool:
+        before = self.cluster.level
+        result = self.cluster.apply(entry)
+        if self.cluster.level > before:
+            self._activate()
+            for machine in self._machines.values():
+                if isinstance(machine, LevelAwareMachine):
+                    machine.level_raised(self.cluster.level, entry.index)
+        return result
 
     def apply(self, entries: list[Entry]) -> list[Any]:
         """Apply the entries after ``last_applied``. Returns one result each, None for Raft's own entries."""
@@ -93,6 +126,8 @@ class Applier:
             if apply is not None:
                 append(apply(entry))
             elif entry.kind in RAFTS_OWN:
+                if entry.index == 1 and entry.kind == EntryKind.NO_OP and entry.data:
+                    self._apply_cluster(entry)
                 append(None)
             else:
                 raise UnknownEntry(
@@ -111,18 +146,20 @@ class Applier:
 
         Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`, and what a machine raises.
         """
-        readers = {kind: _reader(machine) for kind, machine in self._machines.items()}
-        return PreparedState(decode_snapshot(contents, readers))
+        readers = {kind: _reader(machine) for kind, machine in self._all.items()}
+        return PreparedState(decode_snapshot(contents, readers, self._all.keys() - self._at_level(1).keys()))
 
     def adopt(self, prepared: PreparedState, last_index: int) -> None:
         """Replace the state of all machines, or of none, by the state at ``last_index``."""
+        machines = {kind: self._all[kind] for kind in prepared.by_kind}
         # Machines that decode only now go first, because they can still fail.
-        for kind, machine in self._machines.items():
+        for kind, machine in machines.items():
             if not isinstance(machine, PreparingMachine):
                 machine.restore(prepared.by_kind[kind])
-        for kind, machine in self._machines.items():
+        for kind, machine in machines.items():
             if isinstance(machine, PreparingMachine):
                 machine.adopt(prepared.by_kind[kind])
+        self._activate()
         self.last_applied = last_index
 
 

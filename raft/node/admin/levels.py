@@ -1,0 +1,175 @@
+"""Sets a new cluster's feature level, raises it on request, and refuses features that need a higher one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from ...core.entry import Entry, EntryKind, Snapshot
+from ...core.errors import Busy, LeadershipLost, OutcomeUnknown
+from ...core.events import Refused
+from ...core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
+from ...logs import get_logger
+from ..apply.cluster import level_entry
+from ..loop import RaftLoop
+from ..observers import LoopObserver
+from ..waiters.proposals import ProposalSink
+from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
+
+_LOG = get_logger("fencepost.node")
+
+
+class FeatureLevels(LoopObserver):
+    """A new cluster's level is carried by the no-op at index 1, so it uses no index and precedes every request.
+
+    That level is ``initial_level``. If it is 0, a cluster is taken to be new once every initial voter has been seen
+    running this version on a directory that it has just created. If one of them appears only after the first election,
+    the level is raised then.
+    """
+
+    def __init__(
+        self,
+        loop: RaftLoop,
+        known: KnownLevels,
+        *,
+        initial_level: int,
+        created: bool,
+        record: Callable[[int], None],
+        links: Callable[[], Mapping[str, Mapping[str, Any]]],
+        leader_address: Callable[[str], str],
+    ) -> None:
+        """``created``: this process created the data directory. ``record(level)`` marks that directory durably."""
+        self._loop = loop
+        self._cluster = loop.applier.cluster
+        self._known = known
+        self._initial_level = initial_level
+        self._may_be_new = created and not initial_level
+        self._record = record
+        self._links = links
+        self._leader_address = leader_address
+        self._raised_in_term = 0
+        loop.raft.first_entry_data = self._first_entry_data
+        self._follow()
+
+    @property
+    def level(self) -> int:
+        """The level of the applied state."""
+        return self._cluster.level
+
+    def require(self, feature: str, level: int = 2) -> None:
+        """Raises LevelTooLow if the cluster is below ``level``, or NotLeader or Busy if this node cannot tell."""
+        if self.level >= level:
+            return
+        loop = self._loop
+        require_leader(loop, self._leader_address)
+        if loop.applier.last_applied < loop.raft.term_start_index or self._is_new():
+            raise Busy("the leader is still starting")
+        lacking = "".join(f"; {each}" for each in self._obstacles())
+        raise LevelTooLow(
+            f"{feature} needs feature level {level}, and the cluster has level {self.level}{lacking}",
+            next_step=f"once every member runs {FIRST_VERSIONS[level]} or later:  fencepost cluster upgrade",
+        )
+
+    def status(self) -> dict[str, int]:
+        return {"feature_level": self.level, "supported_level": SUPPORTED_LEVEL}
+
+    def methods(self) -> dict[str, AdminCall]:
+        return {"cluster.upgrade": self._upgrade}
+
+    def propose(self, data: bytes, parameters: dict[str, Any], reply: Reply, answer: Callable[[bool], Any]) -> None:
+        """Propose a ``CLUSTER`` entry for a call, and reply with ``answer(result)``, which may raise."""
+        call = PendingCall(self._loop, reply, timeout_of(parameters), _unknown)
+        sink = call.contained_sink(_Sink(call, answer, self._leader_address))
+        self._loop.propose_internal(EntryKind.CLUSTER, (data,), sink, (None,))
+
+    def _upgrade(self, parameters: dict[str, Any], reply: Reply) -> None:
+        require_leader(self._loop, self._leader_address)
+        body = {"previous_level": self.level, "feature_level": SUPPORTED_LEVEL}
+        if self.level < SUPPORTED_LEVEL and (obstacles := self._obstacles()):
+            raise UpgradeRefused(
+                f"cannot raise the feature level to {SUPPORTED_LEVEL}: {'; '.join(obstacles)}",
+                next_step=f"start each with fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]} or later, or remove it",
+            )
+        if self.level == SUPPORTED_LEVEL or parameters.get("dry_run"):
+            reply(body, None)
+        else:
+            self.propose(level_entry(SUPPORTED_LEVEL), parameters, reply, lambda _: body)
+
+    def _obstacles(self) -> list[str]:
+        """A disconnected member counts, because it may have been downgraded since its last handshake."""
+        links, found = self._links(), []
+        for member in self._others():
+            peer = self._known.peers.get(member)
+            if peer is None or not links.get(member, {}).get("connected"):
+                found.append(f"{member} is not connected")
+            elif peer.supported < SUPPORTED_LEVEL:
+                found.append(f"{member} supports only level {peer.supported}")
+        return found
+
+    def _others(self) -> list[str]:
+        """Includes members whose removal is not committed yet."""
+        raft = self._loop.raft
+        committed = raft.configuration_at(raft.commit_index)[1]
+        return sorted({*raft.configuration.members, *committed.members} - {raft.node_id})
+
+    def _is_new(self) -> bool:
+        if not self._may_be_new:
+            return False
+        peers = [self._known.peers.get(member) for member in self._others()]
+        used = any(peer and (peer.boot != 1 or peer.supported < SUPPORTED_LEVEL) for peer in peers)
+        self._may_be_new = not used and not self._loop.raft.configuration_index
+        return self._may_be_new and all(peers)
+
+    def _first_entry_data(self) -> bytes:
+        peers = [self._known.peers.get(member) for member in self._others()]
+        wanted = self._initial_level or (SUPPORTED_LEVEL if all(peers) else 1)
+        level = min([wanted, *(peer.supported for peer in peers if peer)])
+        return level_entry(level) if level > 1 else b""
+
+    def _follow(self) -> None:
+        if self.level > self._known.level:
+            self._record(self.level)
+            self._known.level = self.level
+            self._may_be_new = False
+            _LOG.info("feature level raised", feature_level=self.level, index=self._cluster.state.level_index)
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        self._follow()
+
+    def restored(self, snapshot: Snapshot) -> None:
+        self._follow()
+
+    def before_turn_ends(self, now: int) -> None:
+        if not self._may_be_new:
+            return
+        loop, term = self._loop, self._loop.raft.current_term
+        ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
+        if ready and self._raised_in_term != term and self._is_new():
+            self._raised_in_term = term
+            self.propose(level_entry(SUPPORTED_LEVEL), {}, self._raise_ended, bool)
+
+    def _raise_ended(self, body: Any, error: BaseException | None) -> None:
+        self._raised_in_term = 0
+
+
+def _unknown() -> OutcomeUnknown:
+    return unknown("the change was committed", "run the command again")
+
+
+class _Sink(ProposalSink):
+    def __init__(self, call: PendingCall, answer: Callable[[bool], Any], leader_address: Callable[[str], str]) -> None:
+        self._call = call
+        self._answer = answer
+        self._leader_address = leader_address
+
+    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
+        self._call.fail(refused_as(Refused(code, leader, ""), self._leader_address, "run the command again"))
+
+    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self._call.answer(self._answer(results[0]))
+
+    def lost(self, keys: Sequence[Any]) -> None:
+        self._call.fail(LeadershipLost("the leader changed; nothing was changed", next_step="run the command again"))
+
+    def unknown(self, keys: Sequence[Any]) -> None:
+        self._call.fail(_unknown())

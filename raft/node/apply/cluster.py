@@ -1,0 +1,133 @@
+"""The cluster's own state machine: its feature level, tokens and revoked certificates. Entries and state are JSON."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+import msgspec
+
+from ...core.entry import Entry
+from ...core.errors import StorageCorrupt, UnknownEntry
+from ...core.level import FIRST_VERSIONS, check_supported
+
+TOKENS_MAX = 10_000
+
+
+class RaiseLevel(msgspec.Struct, frozen=True, tag="level"):
+    level: int
+    needs: str
+
+
+class CreateToken(msgspec.Struct, frozen=True, tag="token.create"):
+    name: str
+    sha256: str
+    roles: tuple[str, ...]
+
+
+class RevokeToken(msgspec.Struct, frozen=True, tag="token.revoke"):
+    name: str
+
+
+class RevokeCertificate(msgspec.Struct, frozen=True, tag="cert.revoke"):
+    serial: str
+
+
+ClusterChange = RaiseLevel | CreateToken | RevokeToken | RevokeCertificate
+
+
+class Token(msgspec.Struct, frozen=True):
+    sha256: str
+    roles: tuple[str, ...]
+    created_ns: int
+
+
+class _Level(msgspec.Struct):
+    """The part of the state that every later version keeps readable."""
+
+    level: int = 1
+    needs: str = FIRST_VERSIONS[1]
+
+
+class ClusterState(_Level):
+    level_index: int = 0
+    tokens: dict[str, Token] = {}
+    """By name."""
+    revoked: dict[str, int] = {}
+    """The time of each revocation, by certificate serial number."""
+
+
+encode_change = msgspec.json.Encoder().encode
+_decode_change = msgspec.json.Decoder(ClusterChange).decode
+
+
+def level_entry(level: int) -> bytes:
+    return encode_change(RaiseLevel(level, FIRST_VERSIONS[level]))
+
+
+class ClusterMachine:
+    """Applies ``CLUSTER`` entries, and the no-op at index 1 if it carries a new cluster's level."""
+
+    since_level = 2
+
+    def __init__(self) -> None:
+        self.state = ClusterState()
+        self.changes = 0
+        """Local, not replicated: rises whenever the state may have changed."""
+        self._digest = (-1, b"")
+
+    @property
+    def level(self) -> int:
+        return self.state.level
+
+    def apply(self, entry: Entry) -> bool:
+        """Returns False for a token that cannot be created (name taken, too many) or revoked (no such name)."""
+        try:
+            change = _decode_change(entry.data)
+        except msgspec.DecodeError as error:
+            raise UnknownEntry(
+                f"entry {entry.index} is a cluster change that this version cannot read: {error}",
+                next_step="install the version that wrote it",
+            ) from error
+        state = self.state
+        self.changes += 1
+        match change:
+            case RaiseLevel(level, needs) if level > state.level:
+                check_supported(level, needs, f"from entry {entry.index} on, the log")
+                state.level, state.needs, state.level_index = level, needs, entry.index
+            case CreateToken(name, sha256, roles):
+                if name not in state.tokens and len(state.tokens) >= TOKENS_MAX:
+                    return False
+                token = state.tokens.setdefault(name, Token(sha256, roles, entry.time_ns))
+                return (token.sha256, token.roles) == (sha256, roles)
+            case RevokeToken(name):
+                return state.tokens.pop(name, None) is not None
+            case RevokeCertificate(serial):
+                state.revoked.setdefault(serial, entry.time_ns)
+        return True
+
+    def state_digest(self) -> bytes:
+        if self._digest[0] != self.changes:
+            self._digest = (self.changes, b"\x01" + hashlib.blake2b(self.snapshot()[0], digest_size=16).digest())
+        return self._digest[1]
+
+    def snapshot(self) -> list[bytes]:
+        return [msgspec.json.encode(self.state)]
+
+    @staticmethod
+    def prepare(chunks: Iterable[bytes]) -> ClusterState:
+        """Raises :class:`LevelUnsupported` or :class:`StorageCorrupt`."""
+        data = b"".join(chunks)
+        try:
+            head = msgspec.json.decode(data, type=_Level)
+            check_supported(head.level, head.needs, "the snapshot")
+            return msgspec.json.decode(data, type=ClusterState)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise StorageCorrupt(f"the cluster state in the snapshot is damaged: {error}") from error
+
+    def adopt(self, prepared: ClusterState) -> None:
+        self.state = prepared
+        self.changes += 1
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self.adopt(self.prepare(chunks))
