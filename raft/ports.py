@@ -103,6 +103,9 @@ class PeerHandler(Protocol):
 
     def unreachable(self, peer: str) -> None: ...
 
+    def peer_down(self, peer: str) -> None:
+        """No connection with the peer is left, and its host refuses a new one."""
+
 
 class Wait(IntEnum):
     """How long a submission waits for its answer."""

@@ -11,27 +11,28 @@ from .replication import broadcast_append
 from .state import RaftState
 
 
-def start_election(state: RaftState) -> None:
-    """The election timeout has passed, or somebody asked: campaign, by pre-vote first."""
-    state.reset_election_deadline()
+def start_election(state: RaftState, *, early: bool = False) -> None:
+    """Campaign, by pre-vote first. An ``early`` attempt (``failover``) does not postpone the regular one."""
+    if not early:
+        state.reset_election_deadline()
     if not state.may_be_needed or state.removed:
         return
     if state.disk_is_stalled():
         return  # A vote of our own could not become durable; leave it to nodes whose disk works (S07).
     if state.options.pre_vote:
-        _start_pre_vote(state)
+        _start_pre_vote(state, "the leader is down" if early else "election timeout")
     else:
         campaign(state, transfer=False)
 
 
-def _start_pre_vote(state: RaftState) -> None:
+def _start_pre_vote(state: RaftState, reason: str) -> None:
     state.role = Role.PRE_CANDIDATE
     state.leader = ""
     # Chance rather than a counter: a counter would start again with the process, and an answer
     # to a round before the restart would pass for one of ours.
     state.pre_vote_round = state.between(1, (1 << 62))
     state.votes = {state.node_id: True}
-    state.report_role("election timeout")
+    state.report_role(reason)
     for peer in state.voting_peers:
         state.send(
             peer,

@@ -75,6 +75,13 @@ class Unreachable(NamedTuple):
     peer: str
 
 
+class PeerDown(NamedTuple):
+    """No connection with a peer is left, and its host refuses a new one."""
+
+    now: int
+    peer: str
+
+
 class Campaign(NamedTuple):
     """Start an election now, without waiting for a timeout. Ignored while a leader may answer reads from a
     lease that this node has promised it (``Options.lease_reads``)."""
@@ -189,6 +196,7 @@ Event = (
     | Propose
     | Durable
     | Unreachable
+    | PeerDown
     | Campaign
     | StepDown
     | StorageFailed

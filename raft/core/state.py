@@ -115,13 +115,20 @@ class RaftState:
         """A voter has said that this node was taken out of the cluster for good."""
         # Whoever has promised a leader to keep its vote to itself has forgotten it with the process.
         self.last_leader_contact = now if options.lease_reads else -(1 << 62)
+        self.leader_down = False
+        """The leader that was heard last has been reported down since (``failover``)."""
+        self.early_elections: list[int] = []
+        """When to ask for pre-votes ahead of the election deadline, ascending."""
+        self.link_broke_at: dict[str, int] = {}
+        self.lease_contact = 0
+        """Like ``quorum_contact``, without contacts over links that have broken since."""
         self.election_deadline = 0
         self.heartbeat_deadline = 0
         self.progress: dict[str, Progress] = {}
         self.departing: dict[str, int] = {}
         """Peers that are members no more, and the index of the configuration that they still have to hear of."""
         self.quorum_contact = 0
-        """See ``replication.quorum_contact_at``."""
+        """See :meth:`note_contact`."""
         self.transfer: Transfer | None = None
         self.lease_forfeited = False
         """Somebody was told to campaign in spite of this leader: votes may be given away behind its back."""
@@ -233,6 +240,8 @@ class RaftState:
             return False
         if self.role is Role.LEADER:
             return True
+        if self.leader_down:
+            return False
         # Judged by the contact alone: a higher term learnt from some late answer makes the node
         # forget who leads, but the leader still counts on not being voted out for this long.
         return self.now - self.last_leader_contact < self.options.election_timeout
@@ -365,7 +374,12 @@ class RaftState:
         answered (thesis section 6.4.1). A leader is always in contact with itself."""
         contacts = {peer: progress.contact_at for peer, progress in self.progress.items()}
         contacts[self.node_id] = 1 << 62
-        self.quorum_contact = quorum_value(self.configuration, contacts)
+        self.quorum_contact = self.lease_contact = quorum_value(self.configuration, contacts)
+        if self.link_broke_at and self.quorum_contact <= max(self.link_broke_at.values()):
+            for peer, broke_at in self.link_broke_at.items():
+                if contacts.get(peer, 0) <= broke_at:
+                    contacts[peer] = -(1 << 62)
+            self.lease_contact = quorum_value(self.configuration, contacts)
 
     def lease_bound(self) -> int:
         """For how long after the sending of what a quorum has answered nobody else can have been voted for: the
@@ -378,6 +392,7 @@ class RaftState:
     def reset_election_deadline(self) -> None:
         timeout = self.options.election_timeout
         self.election_deadline = self.now + self.between(timeout, 2 * timeout)
+        self.early_elections.clear()
 
     def become_follower(self, term: int, leader: str, reason: str) -> None:
         """Follow in ``term``. Only a strictly higher term clears the vote."""
@@ -395,7 +410,8 @@ class RaftState:
         self.departing = {}
         self.transfer = None
         self.lease_forfeited = False
-        self.quorum_contact = 0
+        self.quorum_contact = self.lease_contact = 0
+        self.link_broke_at = {}
         self.term_start_index = 0
         self.uncommitted.clear()
         self.uncommitted_bytes = 0

@@ -7,6 +7,7 @@ from . import (
     append_entries,
     commitment,
     election,
+    failover,
     install_snapshot,
     leading,
     membership,
@@ -24,6 +25,7 @@ from .events import (
     Effects,
     EntriesRead,
     Event,
+    PeerDown,
     Propose,
     Read,
     ReadRefused,
@@ -120,6 +122,8 @@ class Raft(RaftState):
                 self._tick()
             case Unreachable():
                 self._unreachable(event.peer)
+            case PeerDown():
+                failover.peer_down(self, event.peer)
             case Campaign():
                 # A timeout without a word keeps this node's promise to a leader that answers from its lease.
                 promised = self.options.lease_reads and self.has_live_leader()
@@ -161,7 +165,9 @@ class Raft(RaftState):
         """The monotonic time at which the next :class:`Tick` is wanted, nanoseconds."""
         if self.failed:
             return NEVER
-        return leading.leader_deadline(self) if self.role is Role.LEADER else self.election_deadline
+        if self.role is Role.LEADER:
+            return leading.leader_deadline(self)
+        return min(self.election_deadline, self.early_elections[0]) if self.early_elections else self.election_deadline
 
     @property
     def is_busy(self) -> bool:
@@ -183,7 +189,7 @@ class Raft(RaftState):
             # Votes are no promise to refuse others: until a quorum has taken this term's no-op,
             # nobody has followed.
             and self.commit_index >= self.term_start_index
-            and now - min(self.quorum_contact, now) < self.lease_bound()
+            and now - min(self.lease_contact, now) < self.lease_bound()
         )
 
     def lease_left(self, now: int) -> int | None:
@@ -247,11 +253,16 @@ class Raft(RaftState):
             read_index.drop_old_reads(self)
         if self.now >= self.election_deadline:
             election.start_election(self)
+        elif self.early_elections and self.now >= self.early_elections[0]:
+            self.early_elections = [at for at in self.early_elections if at > self.now]
+            election.start_election(self, early=True)
 
     def _unreachable(self, peer: str) -> None:
         progress = self.progress.get(peer)
         if progress is None:
             return
+        self.link_broke_at[peer] = self.now
+        self.note_contact()
         # Where a probe has got to is kept: going back to the last known match would send the
         # whole log again to a node that was only away while this leader was elected.
         if progress.state is ProgressState.REPLICATE:
