@@ -52,9 +52,10 @@ def put_request(value_bytes: int) -> bytes:
 class Etcd:
     """A running cluster; ``leader`` is the client address of its leader."""
 
-    def __init__(self, directory: Path, leader: str, body: Path) -> None:
+    def __init__(self, directory: Path, members: dict[str, Server], body: Path) -> None:
         self._directory = directory
-        self.leader = leader
+        self.members = members
+        self.leader = _find_leader(list(members))
         self._body = body
 
     def put(self, submitters: int, requests: int, *, connections: int = 1) -> Figures:
@@ -88,7 +89,7 @@ def running(directory: Path, value_bytes: int) -> Iterator[Etcd]:
         members = [stack.enter_context(_Member(directory, name, peers)) for name in peers]
         body = directory / "put.bin"
         body.write_bytes(put_request(value_bytes))
-        yield Etcd(directory, _find_leader([f"127.0.0.1:{member.port}" for member in members]), body)
+        yield Etcd(directory, {f"127.0.0.1:{member.port}": member for member in members}, body)
 
 
 class _Member(Server):

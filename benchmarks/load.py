@@ -6,7 +6,7 @@
 MODE is ``log`` (a plain proposal, answered when committed and applied), ``outbox`` (a submission,
 answered when committed) or ``done`` (a submission, answered when its outcome is committed). With ``--lanes``
 submissions go to so many lanes in turn, without it to none. The operation ids of all that were acknowledged
-are added to a file, a line each. ``--processes`` are those whose processor time for each operation is told.
+(the indexes of plain proposals) are appended to a file. The CPU time of ``--processes`` is reported per operation.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from fencepost.transport.client.api import Client
 WARM_UP = 50
 
 
-async def measure(arguments: argparse.Namespace, acknowledged: list[str]) -> dict[str, float]:
+async def measure(arguments: argparse.Namespace, acknowledged: list[str | int]) -> dict[str, float]:
     """Drive submitters over one client, each with one operation outstanding. Fills ``acknowledged``."""
     text = json.dumps({"account": "acct-0001", "cents": 12345, "memo": ""}, separators=(",", ":"))
     payload = text.replace('"memo":""', '"memo":"' + "x" * (arguments.value_bytes - len(text)) + '"').encode()
@@ -38,7 +38,7 @@ async def measure(arguments: argparse.Namespace, acknowledged: list[str]) -> dic
 
         async def one(lane: str) -> None:
             if arguments.mode == "log":
-                await client.propose(payload)
+                acknowledged.append((await client.propose(payload)).index)
                 return
             operation_id = new_operation_id()
             await client.submit(Command(operation_id, arguments.resource, "credit", lane, payload), wait=wait)
@@ -95,7 +95,7 @@ def main() -> None:
     parser.add_argument("--acknowledged", type=Path)
     parser.add_argument("--processes", type=lambda text: [int(pid) for pid in text.split(",")], default=[])
     arguments = parser.parse_args()
-    acknowledged: list[str] = []
+    acknowledged: list[str | int] = []
     work = measure(arguments, acknowledged)
     try:
         import uvloop

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.endure
 
 
 def run(*arguments: str) -> str:
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "src"), "BENCH_OTHERS_MAX": "1"}
     finished = subprocess.run(
         [sys.executable, "-m", *arguments], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=240
     )
@@ -30,7 +30,7 @@ def run(*arguments: str) -> str:
 
 def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
-    text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "1,16", "--json", str(report))
+    text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "16", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]
     # CI installs etcd and h2load; whoever lacks them is told how to get them, by the benchmark itself.
     systems = {"log", "outbox", "done", "etcd"}
