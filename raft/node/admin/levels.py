@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...core.entry import Entry, EntryKind, Snapshot
-from ...core.errors import Busy, LeadershipLost, OutcomeUnknown
+from ...core.errors import LeadershipLost, NotLeader, OutcomeUnknown
 from ...core.events import Refused
 from ...core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
 from ...logs import get_logger
@@ -57,13 +57,13 @@ class FeatureLevels(LoopObserver):
         return self._cluster.level
 
     def require(self, feature: str, level: int = 2) -> None:
-        """Raises LevelTooLow if the cluster is below ``level``, or NotLeader or Busy if this node cannot tell."""
+        """Raises LevelTooLow if the cluster is below ``level``, or NotLeader if this node cannot tell."""
         if self.level >= level:
             return
         loop = self._loop
         require_leader(loop, self._leader_address)
         if loop.applier.last_applied < loop.raft.term_start_index or self._is_new():
-            raise Busy("the leader is still starting")
+            raise NotLeader("this node was elected, but is not ready to lead yet")
         lacking = "".join(f"; {each}" for each in self._obstacles())
         raise LevelTooLow(
             f"{feature} needs feature level {level}, and the cluster has level {self.level}{lacking}",

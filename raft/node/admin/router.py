@@ -10,7 +10,7 @@ from ...ports import Connection
 from ..reads import Consistency, LocalReads, consistency_of
 from .calls import AdminCall, Query, request_failure
 
-CONFIRMED = frozenset({"command.get", "command.list", "member.list"})
+CONFIRMED = frozenset({"command.get", "command.list", "member.list", "token.list", "scope.list", "scope.get"})
 """Queries that are linearizable by default. The others default to the local state."""
 
 

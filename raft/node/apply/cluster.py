@@ -23,6 +23,7 @@ class CreateToken(msgspec.Struct, frozen=True, tag="token.create"):
     name: str
     sha256: str
     roles: tuple[str, ...]
+    created_by: str
 
 
 class RevokeToken(msgspec.Struct, frozen=True, tag="token.revoke"):
@@ -40,6 +41,7 @@ class Token(msgspec.Struct, frozen=True):
     sha256: str
     roles: tuple[str, ...]
     created_ns: int
+    created_by: str
 
 
 class _Level(msgspec.Struct):
@@ -95,10 +97,10 @@ class ClusterMachine:
             case RaiseLevel(level, needs) if level > state.level:
                 check_supported(level, needs, f"from entry {entry.index} on, the log")
                 state.level, state.needs, state.level_index = level, needs, entry.index
-            case CreateToken(name, sha256, roles):
+            case CreateToken(name, sha256, roles, created_by):
                 if name not in state.tokens and len(state.tokens) >= TOKENS_MAX:
                     return False
-                token = state.tokens.setdefault(name, Token(sha256, roles, entry.time_ns))
+                token = state.tokens.setdefault(name, Token(sha256, roles, entry.time_ns, created_by))
                 return (token.sha256, token.roles) == (sha256, roles)
             case RevokeToken(name):
                 return state.tokens.pop(name, None) is not None

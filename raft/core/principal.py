@@ -1,0 +1,109 @@
+"""Who a caller is, and what its roles allow."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from .errors import ClientError, CommandInvalid, HandshakeRefused, Outcome
+
+READ, SUBMIT, SCOPE, OPERATE, PEER = "read", "submit", "scope", "operate", "peer"
+ADMIN_ROLES = (READ, SUBMIT, SCOPE, OPERATE)
+ROLES_MAX = 32
+TOKEN_PREFIX = "fpt_"
+
+_ROLE = re.compile(r"read|operate|peer|(submit|scope)(:.{1,200})?")
+
+
+class Unauthenticated(HandshakeRefused):
+    """The credential is missing, unknown or revoked."""
+
+    code = "UNAUTHENTICATED"
+    exit_code = 9
+
+
+class PermissionDenied(ClientError):
+    """The caller lacks the right that the message names. Nothing was done."""
+
+    code = "PERMISSION_DENIED"
+    outcome = Outcome.REFUSED
+    exit_code = 9
+
+
+class Certificate(NamedTuple):
+    """What a verified certificate says."""
+
+    name: str
+    serial: str
+    """Hexadecimal."""
+    roles: tuple[str, ...]
+
+
+class Principal(NamedTuple):
+    """An authenticated caller. It holds no secret."""
+
+    kind: str
+    """``certificate``, ``token`` or ``anonymous``."""
+    name: str
+    roles: tuple[str, ...]
+    key: str = ""
+    """The certificate's serial number, or the token's hash."""
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}".strip()
+
+    def may(self, right: str, name: str | None = None) -> bool:
+        """Whether it has ``right`` for the resource or scope ``name``, or without one, for all of them."""
+        roles = self.roles
+        # A peer can write the log directly, so withholding a right from it would protect nothing.
+        if right in roles or PEER in roles or f"{right}:*" in roles or (right == READ and OPERATE in roles):
+            return True
+        return name is not None and any(
+            role.startswith(f"{right}:") and fnmatchcase(f"{right}:{name}", role) for role in roles
+        )
+
+    def denied(self, right: str, what: str) -> PermissionDenied:
+        return PermissionDenied(
+            f"{what} needs the right {right!r}; {self} has {', '.join(self.roles) or 'none'}",
+            next_step="ask an operator for a token or certificate with that role",
+        )
+
+
+ANONYMOUS = Principal("anonymous", "", ADMIN_ROLES)
+"""A caller without a credential, on a port that is configured to trust everyone."""
+
+
+def parse_roles(roles: Iterable[str]) -> tuple[str, ...]:
+    """Raises :class:`CommandInvalid`."""
+    unique = tuple(dict.fromkeys(roles))
+    choices = "use read, submit, submit:PATTERN, scope, scope:PATTERN or operate"
+    for role in unique:
+        if not _ROLE.fullmatch(role) or not role.isprintable():
+            raise CommandInvalid(f"{role!r} is not a role", next_step=choices)
+    if not 0 < len(unique) <= ROLES_MAX:
+        raise CommandInvalid(f"give between 1 and {ROLES_MAX} roles", next_step=choices)
+    return unique
+
+
+def parse_serial(serial: str) -> str:
+    """A serial number in lower case, without colons or leading zeros. Raises :class:`CommandInvalid`."""
+    digits = serial.replace(":", "").lower()
+    if not re.fullmatch(r"[0-9a-f]{1,64}", digits):
+        raise CommandInvalid("a serial number is hexadecimal", next_step="fencepost cert show FILE")
+    return f"{int(digits, 16):x}"
+
+
+def make_token(name: str, entropy: bytes) -> str:
+    return f"{TOKEN_PREFIX}{name}_{entropy.hex()}"
+
+
+def token_name(token: str) -> str:
+    return token.removeprefix(TOKEN_PREFIX).rpartition("_")[0]
+
+
+def token_hash(token: str) -> str:
+    """A fast hash suffices, because a token has 256 random bits."""
+    return hashlib.sha256(token.encode(errors="replace")).hexdigest()

@@ -1,0 +1,301 @@
+"""The one point at which callers are authenticated and authorized, for the client port and HTTP alike."""
+
+from __future__ import annotations
+
+import hmac
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from ...core.errors import CommandInvalid, FencepostError, NotFound, NotLeader
+from ...core.events import Role
+from ...core.options import SECOND
+from ...core.principal import (
+    ANONYMOUS,
+    PEER,
+    READ,
+    SUBMIT,
+    Certificate,
+    PermissionDenied,
+    Principal,
+    Unauthenticated,
+    parse_serial,
+    token_hash,
+    token_name,
+)
+from ...outbox.codec import decode_submission
+from ...ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
+from ..loop import RaftLoop
+from ..observers import LoopObserver
+from ..service import ClientService
+from .audit import Audit
+from .rules import Rule, rule_for
+
+_PROBE_FIELDS = ("node_id", "role", "term", "leader", "last_leader", "leader_client_address", "confirmed")
+"""The part of ``status`` that a client needs to find the leader."""
+
+
+class Gate(LoopObserver):
+    """Checks credentials against the replicated access state. Used on the node's loop."""
+
+    def __init__(self, loop: RaftLoop, service: ClientService) -> None:
+        self.loop = loop
+        self.service = service
+        self.audit = Audit(loop.event_loop)
+        self.refusals: Counter[str] = Counter({Unauthenticated.code: 0, PermissionDenied.code: 0})
+        self._cluster = loop.applier.cluster
+        self._changes = self._cluster.changes
+        self._watched: dict[object, tuple[Principal, Callable[[], None]]] = {}
+        self._stale_after = max(SECOND, 3 * loop.raft.options.heartbeat_interval)
+        self._current_until = 0
+        self._awaited = (0, 0)
+        """Once this index is applied, the state is current until this time."""
+
+    def authenticate(
+        self, certificate: Certificate | None = None, token: str = "", on_behalf_of: Certificate | None = None
+    ) -> Principal:
+        """The caller behind a verified certificate or a token, which takes precedence. With neither it is
+        ``ANONYMOUS``, and the port decides whether to admit it. Only a peer may act ``on_behalf_of`` another.
+
+        Raises :class:`Unauthenticated`, or :class:`NotLeader` if this node may not have heard of the token yet.
+        """
+        principal = ANONYMOUS if certificate is None else self._certified(certificate)
+        if on_behalf_of is not None:
+            if PEER not in principal.roles:
+                raise self._unauthenticated(f"acting for another caller needs the right {PEER!r}")
+            principal = self._certified(on_behalf_of)
+        if not token:
+            return principal
+        name, digest = token_name(token), token_hash(token)
+        stored = self._cluster.state.tokens.get(name)
+        if hmac.compare_digest(digest, stored.sha256 if stored else "-" * len(digest)) and stored:
+            return Principal("token", name, stored.roles, digest)
+        self.require_current()
+        raise self._unauthenticated("the token is unknown or was revoked")
+
+    def _certified(self, certificate: Certificate) -> Principal:
+        principal = Principal("certificate", certificate.name, certificate.roles, parse_serial(certificate.serial))
+        self.require_valid(principal)
+        return principal
+
+    def _unauthenticated(self, message: str) -> Unauthenticated:
+        self.refusals[Unauthenticated.code] += 1
+        return Unauthenticated(message, next_step="ask an operator for a new token or certificate")
+
+    def handler(self, principal: Principal, remote: str = "") -> Authorized:
+        """The ``ports.RequestHandler`` for a caller at ``remote`` (host:port). Cheap, and needs no closing."""
+        return Authorized(self, principal, remote)
+
+    def watch(self, principal: Principal, revoked: Callable[[], None]) -> Callable[[], object]:
+        """Call ``revoked`` when the credential is revoked, to end a connection. Returns a function that cancels."""
+        key = object()
+        self._watched[key] = (principal, revoked)
+        return lambda: self._watched.pop(key, None)
+
+    def _is_revoked(self, principal: Principal) -> bool:
+        state = self._cluster.state
+        if principal.kind != "token":
+            return principal.key in state.revoked
+        stored = state.tokens.get(principal.name)
+        return stored is None or (stored.sha256, stored.roles) != (principal.key, principal.roles)
+
+    def require_valid(self, principal: Principal) -> None:
+        if self._is_revoked(principal):
+            raise self._unauthenticated(f"{principal} was revoked")
+
+    def require_current(self) -> None:
+        """Raises :class:`NotLeader` if this node may have missed a revocation of more than a second ago."""
+        now = self.loop.now()
+        if now >= self._current_until:
+            self._advance(now)
+            if now >= self._current_until:
+                raise NotLeader(
+                    f"node {self.loop.raft.node_id} is behind or has no leader, so it cannot check credentials",
+                    next_step="fencepost status",
+                )
+
+    def _advance(self, now: int) -> None:
+        """A busy follower may never have applied all that is committed, so it aims at one index at a time."""
+        raft, applied = self.loop.raft, self.loop.applier.last_applied
+        if applied >= self._awaited[0]:
+            self._current_until = self._awaited[1]
+        if raft.role is Role.LEADER:
+            index, heard_at = raft.term_start_index - 1, min(raft.quorum_contact, now)
+        elif raft.leader:
+            index, heard_at = raft.told_commit_index, raft.last_leader_contact
+        else:
+            return
+        index, until = max(index, raft.commit_index), heard_at + self._stale_after
+        if applied >= min(index, self._awaited[0]):
+            self._awaited = (index, until)
+        if applied >= index:
+            self._current_until = until
+
+    def before_turn_ends(self, now: int) -> None:
+        if now >= self._current_until - self._stale_after * 3 // 4:
+            self._advance(now)
+        if self._changes != self._cluster.changes:
+            self._changes = self._cluster.changes
+            for key, (principal, revoked) in list(self._watched.items()):
+                if self._is_revoked(principal):
+                    del self._watched[key]
+                    self.loop.event_loop.call_soon(revoked)
+
+    def stopped(self) -> None:
+        self.audit.flush()
+
+
+class Authorized:
+    """Passes on the requests that one caller may make (``ports.RequestHandler``)."""
+
+    def __init__(self, gate: Gate, principal: Principal, remote: str) -> None:
+        self._gate = gate
+        self._service = gate.service
+        self._principal = principal
+        self._anonymous = principal.kind == ANONYMOUS.kind
+        self._caller = (principal, remote.rpartition(":")[0] or remote)
+
+    def submit(self, connection: Connection, requests: list[SubmitRequest]) -> None:
+        if not self._anonymous:
+            requests = self._permitted(connection, requests) if self._admits(connection, requests) else []
+        if requests:
+            self._service.submit(connection, requests)
+
+    def _permitted(self, connection: Connection, requests: list[SubmitRequest]) -> list[SubmitRequest]:
+        """A repeated id returns a result only for the same command, and so for a resource that is permitted here."""
+        audited = self._gate.audit.submissions(self._caller) if self._leads() else None
+        allowed: dict[str, bool] = {}
+        permitted, refusals = [], []
+        for request in requests:
+            try:
+                command = decode_submission(request.data)
+            except (CommandInvalid, ValueError) as error:
+                refusals.append(_refusal(request.request_id, CommandInvalid(str(error))))
+                continue
+            resource = command.resource
+            if resource not in allowed:
+                allowed[resource] = self._principal.may(SUBMIT, resource)
+            if allowed[resource]:
+                permitted.append(request)
+                if audited is not None:
+                    audited[resource].append(command.operation_id)
+            else:
+                refusals.append(_refusal(request.request_id, self._denied("submit", f"{SUBMIT}:{resource}")))
+        if refusals:
+            connection.answer(refusals)
+        return permitted
+
+    def propose(self, connection: Connection, requests: list[ProposeRequest]) -> None:
+        if not self._anonymous:
+            if not self._admits(connection, requests):
+                return
+            if not self._principal.may(SUBMIT):
+                connection.answer([_refusal(each.request_id, self._denied("propose", SUBMIT)) for each in requests])
+                return
+            if self._leads():
+                self._gate.audit.count(self._caller, "propose", "allowed", len(requests))
+        self._service.propose(connection, requests)
+
+    def _leads(self) -> bool:
+        return self._gate.loop.raft.role is Role.LEADER
+
+    def _admits(self, connection: Connection, requests: Sequence[SubmitRequest | ProposeRequest]) -> bool:
+        try:
+            self._gate.require_valid(self._principal)
+            self._gate.require_current()
+        except FencepostError as error:
+            connection.answer([_refusal(each.request_id, error) for each in requests])
+            return False
+        return True
+
+    def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
+        rule = rule_for(method, parameters)
+        try:
+            view = None if self._anonymous else self._authorize(rule, method, parameters)
+            shown = parameters
+            if rule and rule.audited and rule.scopes:
+                shown = {"scope": " ".join(rule.scopes(parameters))}
+        except FencepostError as error:
+            connection.reply_error(request_id, error)
+            return
+        except (TypeError, LookupError) as error:
+            connection.reply_error(request_id, CommandInvalid(f"parameters of {method}: {error}"))
+            return
+        if view is not None:
+            connection = _Intercepted(connection, view=view)
+        elif rule and rule.audited and not (self._anonymous and rule.scopes):
+            audit = self._gate.audit
+            connection = _Intercepted(connection, ended=lambda code: audit.called(self._caller, method, shown, code))
+        if method == "token.create":
+            parameters = {**parameters, "created_by": str(self._principal)}
+        self._service.call(connection, request_id, method, parameters)
+
+    def _authorize(self, rule: Rule | None, method: str, parameters: dict[str, Any]) -> Callable[[Any], Any] | None:
+        """Raises if the call is refused. Returns a filter for the reply if the caller may see only part of it."""
+        self._gate.require_valid(self._principal)
+        if rule is None:
+            raise NotFound(f"no method {method!r} in this version")
+        view = None
+        if missing := rule.missing(self._principal, parameters):
+            if method == "status" and parameters.get("probe"):
+                view = _probe_view
+            elif method == "command.get" and any(role.startswith(SUBMIT) for role in self._principal.roles):
+                view = self._own_command
+            else:
+                raise self._denied(method, missing)
+        if not rule.while_cut_off:
+            self._gate.require_current()
+        return view
+
+    def _own_command(self, command: Any) -> Any:
+        if not self._principal.may(SUBMIT, command["resource"]):
+            raise self._denied("command.get", READ)
+        return command
+
+    def _denied(self, method: str, right: str) -> PermissionDenied:
+        self._gate.refusals[PermissionDenied.code] += 1
+        self._gate.audit.count(self._caller, method, PermissionDenied.code, 1)
+        return self._principal.denied(right, method)
+
+    def closed(self, connection: Connection) -> None:
+        self._service.closed(connection)
+
+
+def _probe_view(status: Any) -> Any:
+    peers = {node: {"client_address": peer["client_address"]} for node, peer in status["peers"].items()}
+    return {name: status[name] for name in _PROBE_FIELDS} | {"peers": peers}
+
+
+def _refusal(request_id: int, error: FencepostError) -> Answer:
+    if isinstance(error, NotLeader):
+        return Answer(request_id, int(AnswerStatus.RETRY), 0, 0, False, "", b"", error.code, "")
+    return Answer(request_id, int(AnswerStatus.REFUSED), 0, 0, False, "", b"", error.code, error.message)
+
+
+class _Intercepted:
+    """The connection for one call: its reply passes through ``view``, and ``ended`` gets "ok" or the error code."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        view: Callable[[Any], Any] = lambda body: body,
+        ended: Callable[[str], None] = lambda code: None,
+    ) -> None:
+        self.answer = connection.answer
+        self._connection = connection
+        self._view = view
+        self._ended = ended
+
+    def reply(self, request_id: int, body: Any) -> None:
+        try:
+            body = self._view(body)
+        except FencepostError as error:
+            self.reply_error(request_id, error)
+        else:
+            self._ended("ok")
+            self._connection.reply(request_id, body)
+
+    def reply_error(self, request_id: int, error: FencepostError) -> None:
+        if not isinstance(error, NotLeader):  # The leader logs the retry.
+            self._ended(error.code)
+        self._connection.reply_error(request_id, error)
