@@ -58,6 +58,7 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
 def heard_from_leader(state: RaftState) -> None:
     """The leader of this term is alive, and counts this node as one of its cluster."""
     state.last_leader_contact = state.now
+    state.leader_down = False
     state.removed = False
     state.reset_election_deadline()
 
