@@ -43,6 +43,8 @@ class Gate(LoopObserver):
         self.service = service
         self.audit = Audit(loop.event_loop)
         self.refusals: Counter[str] = Counter({Unauthenticated.code: 0, PermissionDenied.code: 0})
+        self.on_change: Callable[[], None] | None = None
+        """Called after the access state has changed."""
         self._cluster = loop.applier.cluster
         self._changes = self._cluster.changes
         self._watched: dict[object, tuple[Principal, Callable[[], None]]] = {}
@@ -92,7 +94,10 @@ class Gate(LoopObserver):
         self._watched[key] = (principal, revoked)
         return lambda: self._watched.pop(key, None)
 
-    def _is_revoked(self, principal: Principal) -> bool:
+    def is_revoked(self, serial: str) -> bool:
+        return parse_serial(serial) in self._cluster.state.revoked
+
+    def _has_lapsed(self, principal: Principal) -> bool:
         state = self._cluster.state
         if principal.kind != "token":
             return principal.key in state.revoked
@@ -100,7 +105,7 @@ class Gate(LoopObserver):
         return stored is None or (stored.sha256, stored.roles) != (principal.key, principal.roles)
 
     def require_valid(self, principal: Principal) -> None:
-        if self._is_revoked(principal):
+        if self._has_lapsed(principal):
             raise self._unauthenticated(f"{principal} was revoked")
 
     def require_current(self) -> None:
@@ -136,8 +141,10 @@ class Gate(LoopObserver):
             self._advance(now)
         if self._changes != self._cluster.changes:
             self._changes = self._cluster.changes
+            if self.on_change is not None:
+                self.loop.soon(self.on_change)
             for key, (principal, revoked) in list(self._watched.items()):
-                if self._is_revoked(principal):
+                if self._has_lapsed(principal):
                     del self._watched[key]
                     self.loop.event_loop.call_soon(revoked)
 
@@ -281,10 +288,12 @@ class _Intercepted:
         view: Callable[[Any], Any] = lambda body: body,
         ended: Callable[[str], None] = lambda code: None,
     ) -> None:
-        self.answer = connection.answer
         self._connection = connection
         self._view = view
         self._ended = ended
+
+    def answer(self, answers: list[Answer]) -> None:
+        self._connection.answer(answers)
 
     def reply(self, request_id: int, body: Any) -> None:
         try:
