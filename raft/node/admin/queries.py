@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -249,10 +249,15 @@ class NodeQueries:
         found: list[dict[str, Any]] = []
         next_after = last = size = 0
         operations = self.machine.in_order
-        start = bisect_right(operations, after, key=lambda each: each.index)
-        for position in range(start, len(operations)):
+        search = str(parameters.get("search") or "")
+        if parameters.get("order") == "newest":
+            end = bisect_left(operations, after, key=lambda each: each.index) if after else len(operations)
+            positions = range(end - 1, -1, -1)
+        else:
+            positions = range(bisect_right(operations, after, key=lambda each: each.index), len(operations))
+        for scanned, position in enumerate(positions):
             operation = operations[position]
-            if len(found) == limit or position - start == LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
+            if len(found) == limit or scanned == LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
                 next_after = last
                 break
             last = operation.index
@@ -263,6 +268,7 @@ class NodeQueries:
                 and (not effect or operation.effect == effect)
                 and (not resource or operation.resource == resource)
                 and (lane is None or operation.lane == lane)
+                and search in operation.operation_id
             ):
                 found.append(self._summary(operation))
                 size += len(operation.result) + len(operation.error)
