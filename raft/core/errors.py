@@ -206,6 +206,13 @@ class HandshakeRefused(TransportError):
     outcome = Outcome.REFUSED
 
 
+class TlsFailed(HandshakeRefused):
+    """A certificate, key or authority is unusable or was rejected, or only one end uses TLS."""
+
+    code = "TLS_FAILED"
+    exit_code = 9
+
+
 class BootstrapMismatch(HandshakeRefused):
     """Two nodes of one cluster id were first started with different voters: two clusters under one name."""
 
