@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from ..raft.core.errors import ConfigurationError
+from ..raft.core.errors import ConfigurationError, TlsFailed
 from ..resources.common.settings import (
     BOOL,
     DURATION,
     NAME,
+    PATH,
     Document,
     Kind,
     choice,
@@ -30,7 +31,11 @@ from ..resources.common.settings import (
 )
 from .output import FORMATS
 
+if TYPE_CHECKING:
+    from ..transport.tls.credentials import Credentials
+
 DEFAULT_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
+_IDENTITY = ("cert", "token_file", "access_token")
 _BOOLEANS = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 
 
@@ -54,6 +59,12 @@ class ClientSettings:
         "endpoints", ENDPOINTS, "client addresses of the nodes", default=DEFAULT_ENDPOINTS
     )
     cluster_id: str = setting("cluster_id", NAME, "refuse nodes of any other cluster", default="")
+    ca: Path | str = setting("ca", PATH, "the cluster's authority; turns on TLS", default="")
+    cert: Path | str = setting("cert", PATH, "the client's certificate", default="")
+    key: Path | str = setting("key", PATH, "its private key", default="")
+    token_file: Path | str = setting("token_file", PATH, "holds a token, like FENCEPOST_ACCESS_TOKEN", default="")
+    access_token: str = field(default="", repr=False)
+    insecure: bool = setting("insecure", BOOL, "send a token without TLS beyond loopback", default=False)
     timeout_ns: int | None = setting("timeout", DURATION, "how long a command may take", default=None)
     output: str = setting("output", choice(*FORMATS), "format of results", default="table")
     time: str = setting("time", choice("relative", "iso"), "how times are shown", default="relative")
@@ -65,6 +76,22 @@ class ClientSettings:
 
     def timeout_s(self, default: float) -> float:
         return default if self.timeout_ns is None else self.timeout_ns / 1e9
+
+    def credentials(self) -> Credentials:
+        """Raises :class:`TlsFailed`."""
+        from ..transport.tls.credentials import Credentials
+
+        token = self.access_token
+        if self.token_file:
+            # The message omits the path, in case the token itself was given in its place.
+            what = f"the token file ({self.sources['token_file']})"
+            try:
+                token = Path(self.token_file).read_text(encoding="utf-8-sig", errors="replace")
+            except OSError as error:
+                raise TlsFailed(f"cannot read {what}: {error.strerror}") from None
+            if not token.strip():
+                raise TlsFailed(f"{what} is empty")
+        return Credentials(ca=self.ca, cert=self.cert, key=self.key, token=token, insecure=self.insecure)
 
 
 def resolve(
@@ -85,19 +112,26 @@ def resolve(
         for key, (_, described) in settings.items()
         if (raw := environment.get(f"FENCEPOST_{key.upper()}"))
     }
-    layers = [("flag --{key}", flags), ("environment FENCEPOST_{KEY}", variables)]
+    if token := environment.get("FENCEPOST_ACCESS_TOKEN"):
+        variables["access_token"] = token
+    layers = [("flag --{key}", flags, folder), ("environment FENCEPOST_{KEY}", variables, folder)]
     context = str(flags.get("context") or environment.get("FENCEPOST_CONTEXT") or "")
-    layers += _file_layers(context, folder, environment, any("endpoints" in layer for _, layer in layers))
-    for name, layer in layers:
-        for key, (field, described) in settings.items():
-            if key not in layer or key in sources:
+    layers += _file_layers(context, folder, environment, any("endpoints" in layer for _, layer, _ in layers))
+    # One layer supplies the whole identity: a reader's token must not be joined by the file's administrator.
+    identified = False
+    for name, layer, base in layers:
+        for key, (attribute, described) in settings.items():
+            if key not in layer or key in sources or (identified and key in (*_IDENTITY, "key")):
                 continue
-            where = name.replace("{key}", key).replace("{KEY}", key.upper())
+            where = name.replace("{key}", key.replace("_", "-")).replace("{KEY}", key.upper())
             sources[key] = where
             try:
-                values[field] = described.kind.parse(layer[key], folder)
+                values[attribute] = described.kind.parse(layer[key], base)
             except ValueError as error:
                 problems.append(f"{where}: {key}: {error}")
+        if not identified:
+            values["access_token"] = layer.get("access_token", "")
+            identified = any(key in layer for key in _IDENTITY)
     if problems:
         raise ConfigurationError("invalid settings; nothing was sent", tried=problems)
     return ClientSettings(**values, sources=sources)
@@ -105,13 +139,13 @@ def resolve(
 
 def _file_layers(
     context: str, folder: Path, environment: Mapping[str, str], has_endpoints: bool
-) -> list[tuple[str, Mapping[str, Any]]]:
+) -> list[tuple[str, Mapping[str, Any], Path]]:
     """The context and the file, as layers. A context is a name in the file, or a separate file."""
-    layers: list[tuple[str, Mapping[str, Any]]] = []
+    layers: list[tuple[str, Mapping[str, Any], Path]] = []
     as_file = folder / context if context and ("/" in context or context.endswith(".toml")) else None
     if as_file is not None:
         _contexts, client = _read(as_file)
-        layers.append((str(as_file), client))
+        layers.append((str(as_file), client, as_file.parent))
     known: dict[str, Mapping[str, Any]] = {}
     # Skipping an unreadable file that should name the cluster would send the command to the default endpoints.
     optional = as_file is not None or (has_endpoints and not context)
@@ -121,8 +155,10 @@ def _file_layers(
             continue
         known, client = _read(path)
         if context and as_file is None and context in known:
-            layers.append((f"context {context} of {path}", known[context]))
-        layers.append((str(path), client))
+            layers.append((f"context {context} of {path}", known[context], path.parent))
+        if as_file is not None:  # That file describes another cluster, which must not get this one's credentials.
+            client = {key: value for key, value in client.items() if key not in (*_IDENTITY, "key", "ca", "insecure")}
+        layers.append((str(path), client, path.parent))
         break
     if context and as_file is None and context not in known:
         raise ConfigurationError(

@@ -11,23 +11,59 @@ from ..raft.core.errors import ConfigurationError
 from ..resources.common.settings import parse_address
 
 CLIENT_PORT_OFFSET = 100
+HTTP_PORT_OFFSET = 200
+TLS_FOLDER = "tls"
+ADMIN = "admin"
 
 
-def write_cluster(out: Path, addresses: dict[str, str], *, cluster_id: str, definitions: str) -> list[Path]:
-    """Write one file per node and the client file; ``addresses`` are peer addresses by node id.
+def write_cluster(
+    out: Path,
+    addresses: dict[str, str],
+    *,
+    cluster_id: str,
+    definitions: str,
+    tls: bool = False,
+    http: bool = False,
+    insecure: bool = False,
+) -> list[Path]:
+    """Write one file per node, the client file and any certificates; ``addresses`` are peer addresses by node id.
 
     ``definitions`` is TOML that every node's file ends with. Raises ConfigurationError if a file is there already.
     """
-    files = {out / f"{node}.toml": _node_file(cluster_id, node, addresses, definitions) for node in addresses}
-    files[out / "fencepost.toml"] = _client_file(cluster_id, addresses)
+    files = {}
+    for node, peer in addresses.items():
+        web = client_address(peer, HTTP_PORT_OFFSET) if http else ""
+        own = node_tables(cluster_id, node, peer, client_address(peer), addresses, http=web, insecure=insecure)
+        files[out / f"{node}.toml"] = own + (tls_table(node) if tls else "") + definitions
+    files[out / "fencepost.toml"] = _client_file(cluster_id, addresses) + (_tls_keys(ADMIN) if tls else "")
+    if tls:
+        from .authority import Authority
+
+        authority = Authority.create(out / TLS_FOLDER)
+        files |= authority.files() | authority.issue(ADMIN, ("read", "submit", "operate"))
+        for node, peer in addresses.items():
+            files |= authority.issue(node, ["peer"], [host_of(peer)])
     write_new(out, files)
     return list(files)
 
 
-def client_address(peer: str) -> str:
+def host_of(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")
+
+
+def client_address(peer: str, offset: int = CLIENT_PORT_OFFSET) -> str:
     """Where clients reach the node whose peers reach it at ``peer``. Raises ValueError."""
     host, _, port = peer.rpartition(":")
-    return parse_address(f"{host}:{int(port) + CLIENT_PORT_OFFSET}")
+    return parse_address(f"{host}:{int(port) + offset}")
+
+
+def tls_table(node: str, **keys: object) -> str:
+    return "\n[tls]\n" + _tls_keys(node, **keys)
+
+
+def _tls_keys(name: str, **keys: object) -> str:
+    files = {"ca": f"{TLS_FOLDER}/ca.crt", "cert": f"{TLS_FOLDER}/{name}.crt", "key": f"{TLS_FOLDER}/{name}.key"}
+    return "".join(f"{key} = {json.dumps(value)}\n" for key, value in (files | keys).items())
 
 
 def _text(value: str) -> str:
@@ -39,10 +75,6 @@ def _key(name: str) -> str:
     return _text(name) if "." in name else name
 
 
-def _node_file(cluster: str, node: str, addresses: dict[str, str], definitions: str) -> str:
-    return node_tables(cluster, node, addresses[node], client_address(addresses[node]), addresses) + definitions
-
-
 def node_tables(
     cluster: str,
     node: str,
@@ -52,16 +84,19 @@ def node_tables(
     *,
     join: bool = False,
     incarnation: int = 1,
+    http: str = "",
+    insecure: bool = False,
 ) -> str:
     """The node-specific tables of its file. ``addresses`` are peer addresses by node id."""
     peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if incarnation > 1:
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
+    more = (f"http = {_text(http)}\n" if http else "") + ("insecure = true\n" if insecure else "")
     return (
         f"[cluster]\nid = {_text(cluster)}\n{waits}\n"
         f"[node]\nid = {_text(node)}\ndata_dir = {_text(node)}\n"
-        f"peer = {_text(peer)}\nclient = {_text(client)}\n\n"
+        f"peer = {_text(peer)}\nclient = {_text(client)}\n{more}\n"
         f"[peers]\n{peers}"
     )
 
@@ -83,9 +118,10 @@ def write_new(out: Path, files: dict[Path, str]) -> None:
             next_step="give another --out, or remove what is there",
         )
     try:
-        out.mkdir(parents=True, exist_ok=True)
         for path, text in files.items():
-            with path.open("x", encoding="utf-8") as file:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            mode = 0o600 if path.suffix == ".key" else 0o666
+            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w", encoding="utf-8") as file:
                 file.write(text)
     except OSError as error:
         raise ConfigurationError(f"cannot write {error.filename or out}: {error.strerror or error}") from error

@@ -13,10 +13,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from ..raft.core.errors import Busy, ConfigurationError
+from ..raft.core.errors import Busy, ConfigurationError, FencepostError
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .descriptors import ceiling, open_files_limit
 from .ratelimit import RateLimitedLog
+from .tls.node import NodeTls
+from .tls.server import HandshakeQueue, ServerLayer
 
 _BACKLOG = 1024
 _ACCEPTS_PER_TURN = 32
@@ -32,10 +34,13 @@ class Acceptor:
         listen: str,
         port_kind: str,
         make: Callable[[], asyncio.Protocol],
-        refusal: Callable[[Busy], bytes],
+        refusal: Callable[[FencepostError], bytes],
         log: Any,
         resolver: Resolver | None = None,
+        tls: NodeTls | None = None,
     ) -> None:
+        self.tls = tls
+        self._handshakes = HandshakeQueue()
         self.sockets: list[socket.socket] = []
         self._listen = listen
         self.kind = port_kind
@@ -119,9 +124,14 @@ class Acceptor:
     async def _connect(self, accepted: socket.socket) -> None:
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await asyncio.get_running_loop().connect_accepted_socket(self._make, accepted)
+            await asyncio.get_running_loop().connect_accepted_socket(self._protocol, accepted)
         except OSError:  # Already reset by the other end.
             accepted.close()
+
+    def _protocol(self) -> asyncio.Protocol:
+        if self.tls is None:
+            return self._make()
+        return ServerLayer(self._make(), self.tls, self._handshakes, self._refusal, self.log)
 
     def _refuse(self, accepted: socket.socket) -> None:
         error = Busy(

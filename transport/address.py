@@ -43,6 +43,14 @@ def is_wildcard(address: str) -> bool:
     return bool(host) and not host.strip("0.:")
 
 
+def is_loopback(address: str) -> bool:
+    """Whether ``host:port`` stays on this machine. Names other than localhost are not resolved, and do not count."""
+    host = address.rpartition(":")[0].strip("[]").lower()
+    with suppress(ValueError):
+        return ipaddress.ip_address(host.removeprefix("::ffff:")).is_loopback
+    return host == "localhost"
+
+
 def dialable(address: str, *same_machine: str) -> str:
     """``address``, with a wildcard host replaced by the first real host among the addresses ``same_machine``.
     Empty if there is none."""

@@ -19,6 +19,7 @@ from ..raft.core.messages import InstallSnapshot, Message
 from ..raft.ports import Answer, ProposeRequest, SubmitRequest
 from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
+from .tls.certificate import Certificate
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
 """The largest snapshot chunk. A heartbeat may have to wait behind one."""
@@ -77,6 +78,13 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the sender accepts ``StateDigest``."""
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""
+    token: str = ""
+    """A client's access token."""
+    on_behalf_of: Certificate | None = None
+    """The caller whose requests a node forwards. Accepted only with a node's certificate."""
+
+    def __repr__(self) -> str:
+        return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
 
 
 class Welcome(msgspec.Struct, frozen=True):

@@ -59,7 +59,7 @@ class FramedConnection(asyncio.Protocol):
         raise NotImplementedError
 
     def ended(self) -> None:
-        """The connection is gone, for the reason in ``why``. Called once, and only after ``opened``."""
+        """The connection is gone, for the reason in ``why``. Called once."""
 
     def ponged(self, number: int) -> None:
         """The remote end has read everything sent before this ping. Number 0 confirms nothing."""

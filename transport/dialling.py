@@ -7,9 +7,11 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ..raft.core.errors import FencepostError, FrameInvalid, TransportError
-from .address import Resolver, parse_address
+from .address import Resolver, format_address, parse_address
 from .codec import FrameType, Hello, Welcome, encode_hello, error_of
 from .connection import FramedConnection
+from .tls.credentials import Credentials
+from .tls.layer import ClientLayer
 
 
 class OutgoingConnection(FramedConnection):
@@ -17,13 +19,13 @@ class OutgoingConnection(FramedConnection):
 
     def __init__(self, hello: Hello, unsent_bytes_max: int) -> None:
         super().__init__()
-        self._hello = hello
+        self.hello = hello
         self._unsent_bytes_max = unsent_bytes_max
         self.ready: asyncio.Future[None] = self._loop.create_future()
 
     def opened(self) -> None:
         self.limit_writes(self._unsent_bytes_max)
-        self.write(encode_hello(self._hello))
+        self.write(encode_hello(self.hello))
 
     def handshake(self, frame_type: int, body: Any, check: Callable[[Welcome], None]) -> None:
         """Handle the reply to the hello. ``check`` raises to reject the other end."""
@@ -43,6 +45,11 @@ class OutgoingConnection(FramedConnection):
         self._fail_handshake(error)
         self.abort(error.message)
 
+    def connection_lost(self, exc: Exception | None) -> None:
+        if isinstance(exc, FencepostError):  # From the TLS layer.
+            self._fail_handshake(exc)
+        super().connection_lost(exc)
+
     def ended(self) -> None:
         self._fail_handshake(TransportError(f"connection lost in the handshake ({self.why})"))
 
@@ -55,20 +62,35 @@ class OutgoingConnection(FramedConnection):
 C = TypeVar("C", bound=OutgoingConnection)
 
 
-async def dial(address: str, make: Callable[[], C], resolver: Resolver, timeout_s: float) -> C:
+async def dial(
+    address: str, make: Callable[[], C], resolver: Resolver, timeout_s: float, credentials: Credentials
+) -> C:
     """Resolve the name anew, connect and complete the handshake. Raises OSError or FencepostError."""
     failure = OSError(f"{address} does not resolve")
+    name, port = parse_address(address)
     async with asyncio.timeout(timeout_s):
-        for host, port in await resolver.resolve(*parse_address(address)):
+        for target in await resolver.resolve(name, port):
+            connection = make()
+            layer = credentials._layer(connection, name)
             try:
-                _, connection = await asyncio.get_running_loop().create_connection(make, host, port)
+                return await _connect(connection, layer, credentials, *target)
             except OSError as error:
                 failure = error
-                continue
-            try:
-                await connection.ready
-            except BaseException:  # Also on timeout or cancellation: the socket must not outlive the attempt.
-                connection.abort("the handshake was abandoned")
-                raise
-            return connection
+            except TransportError:
+                # A certificate that fails is never a reason to fall back: the operator must see it now.
+                if layer is None or layer.server_speaks_tls or not credentials._allow_plain:
+                    raise
+                return await _connect(make(), None, credentials, *target)
     raise failure
+
+
+async def _connect(connection: C, layer: ClientLayer | None, credentials: Credentials, host: str, port: int) -> C:
+    connection.hello = credentials._introduce(connection.hello, format_address(host, port), encrypted=layer is not None)
+    transport, _ = await asyncio.get_running_loop().create_connection(lambda: layer or connection, host, port)
+    try:
+        await connection.ready
+    except BaseException:  # Also on timeout or cancellation: the socket must not outlive the attempt.
+        connection.abort("the handshake was abandoned")
+        transport.abort()
+        raise
+    return connection

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
+from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid, TlsFailed
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from .address import dialable
 from .codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
@@ -17,6 +17,7 @@ from .framing import BODY_BYTES_MAX, TRUNCATED
 from .handshake import LocalNode, check_client_hello, welcome_to_client
 from .oversized import HEAD_BYTES, split_oversized
 from .server import AcceptedConnection, Port
+from .tls.node import NodeTls
 
 CONNECTIONS_MAX = 1024
 UNANSWERED_MAX = 16_384
@@ -43,6 +44,7 @@ class ClientConnection(AcceptedConnection):
         super().__init__(listener)
         self._listener = listener
         self._handler = listener.handler
+        self.token = ""
         self._unanswered = 0
         self._unsent: deque[list[Answer]] = deque()
         """Not encoded until the client has room. Bounded, because no requests are read meanwhile."""
@@ -81,10 +83,19 @@ class ClientConnection(AcceptedConnection):
         if others:
             self.received(frame_type, others)
 
+    def _check(self, hello: Hello) -> None:
+        self.token = hello.token
+        if hello.on_behalf_of is not None:
+            if self._listener.tls is None:
+                raise TlsFailed("forwarding a certificate's requests needs TLS")
+            self._listener.tls.check_node(self.certificate, "")
+            self.certificate = hello.on_behalf_of
+        check_client_hello(self._listener.node, hello)
+
     def _greet(self, hello: Hello) -> None:
         local = self._listener.node
         local = local._replace(client_address=dialable(local.client_address, self.local_address()))
-        self.handshake(hello, lambda hello: check_client_hello(local, hello), welcome_to_client(local))
+        self.handshake(hello, self._check, welcome_to_client(local))
         if self.known:
             self._decoder.head_bytes = HEAD_BYTES
 
@@ -217,6 +228,7 @@ class ClientListener(Port):
         handshake_sweeps: int = HANDSHAKE_SWEEPS,
         silent_sweeps: int = SILENT_SWEEPS,
         log: Any = None,
+        tls: NodeTls | None = None,
     ) -> None:
         self.handler = handler
         self.node = node
@@ -231,4 +243,5 @@ class ClientListener(Port):
             handshake_sweeps=handshake_sweeps,
             silent_sweeps=silent_sweeps,
             log=log,
+            tls=tls,
         )

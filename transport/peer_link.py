@@ -20,6 +20,8 @@ from .connection import FramedConnection
 from .dialling import OutgoingConnection, dial
 from .handshake import LocalNode, hello_to_peer
 from .outgoing import OutgoingLanes, Wire
+from .tls.credentials import NodeCredentials
+from .tls.node import NodeTls
 
 _log = get_logger("fencepost.transport")
 
@@ -64,6 +66,7 @@ class LinkStatus(NamedTuple):
 class LinkOwner(Protocol):
     node: LocalNode
     handler: PeerHandler
+    tls: NodeTls | None
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         """Check the peer. Raises :class:`HandshakeRefused`."""
@@ -189,13 +192,14 @@ class PeerLink:
 
     async def run(self) -> None:
         """Connect and reconnect until cancelled."""
+        credentials, timeout_s = NodeCredentials(self.owner.tls, self.peer), self.limits.connect_timeout_s
         try:
             while True:
                 self._hurry.clear()
                 try:
                     # An invalid address from a membership change counts as a peer that is down.
                     connection = await dial(
-                        self.address, lambda: DialledConnection(self), self._resolver, self.limits.connect_timeout_s
+                        self.address, lambda: DialledConnection(self), self._resolver, timeout_s, credentials
                     )
                     self._connected(connection)
                 except (OSError, FencepostError) as error:

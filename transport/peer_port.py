@@ -48,8 +48,14 @@ class PeerConnection(AcceptedConnection):
         else:
             raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on the peer port")
 
+    def _check(self, hello: Hello) -> None:
+        # First, because the other checks name the cluster in their errors, and remember the instance.
+        if self._server.tls is not None and self.encrypted:
+            self._server.tls.check_node(self.certificate, hello.node_id)
+        self._owner.greeted(hello)
+
     def _greet(self, hello: Hello) -> None:
-        self.handshake(hello, self._owner.greeted, welcome_to_peer(self._owner.node))
+        self.handshake(hello, self._check, welcome_to_peer(self._owner.node))
         if not self.known:
             return
         self.peer = hello.node_id
@@ -73,6 +79,7 @@ class PeerConnection(AcceptedConnection):
         return self._lanes
 
     def ponged(self, number: int) -> None:
+        super().ponged(number)
         if self._lanes is not None:
             self._lanes.ponged(number)
 

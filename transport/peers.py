@@ -24,6 +24,7 @@ from .handshake import AlreadyRunning, LocalNode
 from .peer_link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .peer_port import PeerConnection
 from .server import Port
+from .tls.node import NodeTls
 
 
 class PeerTransport:
@@ -49,12 +50,14 @@ class PeerTransport:
         limits: PeerLimits | None = None,
         on_failure: Callable[[BaseException], None] | None = None,
         log: Any = None,
+        tls: NodeTls | None = None,
     ) -> None:
         for address in peers.values():
             parse_address(address)
         # If both ports listen on a wildcard, each peer fills in the host at which it reaches this node.
         self.node = node._replace(client_address=dialable(node.client_address, listen) or node.client_address)
         self.handler = handler
+        self.tls = tls
         self._acquaintances = Acquaintances(node, known_instances or {}, remember_instance, on_failure)
         self._addresses: dict[str, str] = {}
         self._set_addresses(peers)
@@ -73,6 +76,7 @@ class PeerTransport:
             silent_sweeps=limits.missed_pings_max + 1,
             log=log,
             resolver=self._resolver,
+            tls=tls,
         )
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []

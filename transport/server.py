@@ -3,39 +3,83 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from ..raft.core.errors import Busy, FencepostError, FrameInvalid
+from ..raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed
 from .acceptor import Acceptor
 from .address import Resolver
 from .codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 from .connection import FramedConnection
+from .tls.certificate import Certificate
+from .tls.layer import HANDSHAKE_RECORD
+from .tls.node import NodeTls
+from .tls.server import ServerLayer
+
+HANDSHAKES_MAX = 256
+"""Connections to one port that have not completed their handshake."""
 
 
 class AcceptedConnection(FramedConnection):
     """A connection that was accepted; ``known`` once its handshake is done."""
 
     known = False
+    encrypted = False
+    certificate: Certificate | None = None
+    """Verified. Set, like ``encrypted``, before the hello is checked."""
+    _layer: ServerLayer | None = None
 
     def __init__(self, server: Port) -> None:
         super().__init__()
         self._server = server
 
     def opened(self) -> None:
+        self._host = self.remote_address().rpartition(":")[0]
+        if isinstance(self._transport, ServerLayer):
+            self._layer = self._transport
         self._server.entered(self)
+
+    @property
+    def group(self) -> tuple[str, int]:
+        """The connections of a flood are alike in their host and in where their handshake stops."""
+        return self._host, 0 if self._layer is None else self._layer.stage
+
+    def data_received(self, data: bytes) -> None:
+        if not self.known:
+            if not self.in_mid_frame and data[0] == HANDSHAKE_RECORD:
+                self.write(encode_refuse(TlsFailed("this port does not use TLS")))
+            # In small parts, so that a stranger's burst of frames is not decoded beyond the first.
+            while data and not (self.known or self.closed):
+                super().data_received(data[:1024])
+                data = data[1024:]
+        if data:
+            super().data_received(data)
+
+    def _pong(self, number: int) -> None:
+        if not self.known:
+            raise FrameInvalid("a PING frame before the handshake")
+        super()._pong(number)
+
+    def ponged(self, number: int) -> None:
+        if not self.known:
+            raise FrameInvalid("a PONG frame before the handshake")
 
     def ended(self) -> None:
         self._server.left(self)
 
     def handshake(self, hello: Hello, check: Callable[[Hello], None], welcome: Welcome) -> None:
         """Answer with ``welcome``, or with the error that ``check`` raises."""
+        if self._layer is not None:
+            self.encrypted, self.certificate = self._layer.established, self._layer.certificate
         try:
             check(hello)
         except FencepostError as error:
             self._warn(f"{self._server.kind}_refused", error)
             self.refuse(error)
         else:
+            if self._layer is not None:
+                self._layer.authenticated()
             self._server.admitted(self)
             self.shaken_hands()
             self.write(encode_welcome(welcome))
@@ -69,8 +113,9 @@ class Port(Acceptor):
         silent_sweeps: int,
         log: Any,
         resolver: Resolver | None = None,
+        tls: NodeTls | None = None,
     ) -> None:
-        super().__init__(listen, kind, make, encode_refuse, log, resolver)
+        super().__init__(listen, kind, make, encode_refuse, log, resolver, tls)
         self._most = most
         self._sweep_s = sweep_s
         self._handshake_sweeps = handshake_sweeps
@@ -98,13 +143,13 @@ class Port(Acceptor):
             # Accepted just before the port closed; nothing else would close it.
             connection.abort("this node is closing")
             return
-        if len(self.connections) >= self._most:
-            # Evict one that has not completed its handshake, so that idle sockets cannot lock others out.
-            oldest = next(iter(self._handshaking), None)
-            victim = connection if oldest is None else oldest
-            self.log.warning("connection_limit_reached", port=self.kind, limit=self._most)
+        full = len(self.connections) >= self._most
+        if full or len(self._handshaking) >= HANDSHAKES_MAX:
+            victim = self._expendable() or connection
+            limit = self._most if full else f"{HANDSHAKES_MAX} handshakes at a time"
+            self.log.warning("connection_limit_reached", port=self.kind, limit=limit)
             error = Busy(
-                f"too many connections: the {self.kind} port allows {self._most}",
+                f"too many connections: the {self.kind} port allows {limit}",
                 next_step="use fewer connections; for clients, the limit is limits.client_connections",
             )
             victim.refuse(error)
@@ -113,6 +158,11 @@ class Port(Acceptor):
             self.left(victim)
         self.connections.add(connection)
         self._handshaking[connection] = 0
+
+    def _expendable(self) -> AcceptedConnection | None:
+        """The oldest unfinished handshake of the largest group, so that a flood displaces itself and not others."""
+        groups = [connection.group for connection in self._handshaking]
+        return list(self._handshaking)[groups.index(Counter(groups).most_common(1)[0][0])] if groups else None
 
     def admitted(self, connection: AcceptedConnection) -> None:
         connection.known = True

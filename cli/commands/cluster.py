@@ -11,7 +11,15 @@ from typing import Any
 import click
 
 from ...resources.common.settings import parse_address, parse_name, read_file_text
-from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, write_cluster
+from ...runtime.cluster_files import (
+    ADMIN,
+    CLIENT_PORT_OFFSET,
+    HTTP_PORT_OFFSET,
+    TLS_FOLDER,
+    client_address,
+    write_cluster,
+)
+from ...runtime.tls import exposure_warnings
 from ...transport.address import is_wildcard
 from ..app import PATH, Session, UsageProblem, subcommand
 
@@ -30,7 +38,7 @@ _RESOURCE_EXAMPLE = """
 @subcommand(
     examples=(
         "fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out cluster",
-        "fencepost cluster init --nodes n1=127.0.0.1:7001 --out single --resources resources.toml",
+        "fencepost cluster init --nodes n1=127.0.0.1:7001 --tls --out single --resources resources.toml",
     ),
     short_help="Write the configuration files of a cluster.",
     help="Write one configuration file per node, and a client file, into a folder. The address of a node is the "
@@ -45,14 +53,27 @@ _RESOURCE_EXAMPLE = """
     type=PATH,
     help="TOML with [resources.…] tables to put into every node's file. Relative paths in it start at DIR.",
 )
-def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None) -> None:
-    addresses = parse_nodes(nodes)
+@click.option(
+    "--tls",
+    is_flag=True,
+    help=f"Require TLS, serve HTTPS on the port {HTTP_PORT_OFFSET} above, and write a development authority with "
+    "certificates for the nodes and an administrator into DIR/tls.",
+)
+def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None, tls: bool) -> None:
+    addresses = parse_nodes(nodes, tls=tls)
     try:
         cluster = parse_name(cluster_id) if cluster_id is not None else f"c-{uuid.uuid4().hex[:12]}"
     except ValueError as error:
         raise UsageProblem(f"--cluster-id: {error}; nothing was written") from error
     definitions = _RESOURCE_EXAMPLE if resources is None else "\n" + _read_resources(resources)
-    files = write_cluster(out, addresses, cluster_id=cluster, definitions=definitions)
+    insecure = session.settings.sources.get("insecure") == "flag --insecure"
+    if tls and insecure:
+        raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
+    files = write_cluster(
+        out, addresses, cluster_id=cluster, definitions=definitions, tls=tls, http=tls, insecure=insecure
+    )
+    for warning in exposure_warnings(() if tls or insecure else addresses.values()):
+        session.render.warning(f"{warning} (cluster init --tls or --insecure)")
     starts = [f"fencepost node start --config {shlex.quote(str(out / f'{node}.toml'))}" for node in addresses]
     body: dict[str, Any] = {
         "cluster_id": cluster,
@@ -60,7 +81,8 @@ def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resour
         "next": starts,
     }
     lines = [
-        f"cluster {cluster}: wrote {', '.join(body['files'])}",
+        f"cluster {cluster}: wrote {', '.join(str(path) for path in files if path.suffix == '.toml')}",
+        *([f"Certificates are in {out / TLS_FOLDER}. Keep ca.key secret; no node needs it."] if tls else []),
         "Start each node in a separate shell:",
         *(f"  {line}" for line in starts),
         "Then:" if out == Path() else f"Then, in {out}:",
@@ -69,7 +91,7 @@ def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resour
     session.render.show_text("ClusterInit", body, lines)
 
 
-def parse_nodes(text: str) -> dict[str, str]:
+def parse_nodes(text: str, *, tls: bool = False) -> dict[str, str]:
     """``{id: peer address}`` in the order given. Raises UsageProblem that lists every problem."""
     found: dict[str, str] = {}
     problems: list[str] = []
@@ -82,9 +104,12 @@ def parse_nodes(text: str) -> dict[str, str]:
             parse_name(node)
             if node in found or node == "fencepost":
                 raise ValueError("the id is taken" if node in found else "the id would name the client file")
+            if tls and node.lower() in ("ca", ADMIN, TLS_FOLDER):
+                raise ValueError("--tls needs that name for its own files")
             if is_wildcard(address):
                 raise ValueError("the other nodes cannot dial that; give the address at which they reach this one")
-            for each in (parse_address(address), client_address(address)):
+            offsets = (CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET) if tls else (CLIENT_PORT_OFFSET,)
+            for each in (parse_address(address), *(client_address(address, offset) for offset in offsets)):
                 if each in used:
                     raise ValueError(f"{each} is already an address of {used[each]}")
                 used[each] = node

@@ -26,8 +26,17 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from ...raft.core.errors import CheckFailed, ConfigurationError, FencepostError
-from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, write_cluster
+from ...runtime.cluster_files import (
+    ADMIN,
+    CLIENT_PORT_OFFSET,
+    TLS_FOLDER,
+    client_address,
+    node_tables,
+    tls_table,
+    write_cluster,
+)
 from ...transport.client.api import Client
+from ...transport.tls.credentials import Credentials
 
 T = TypeVar("T")
 Status = dict[str, Any]
@@ -144,6 +153,7 @@ class LocalCluster:
         command: Sequence[str] | None = None,
         commands: Mapping[str, Sequence[str]] | None = None,
         environment: Mapping[str, str] | None = None,
+        tls: bool = False,
     ) -> None:
         self.folder = folder
         self.nodes = tuple(nodes)
@@ -159,8 +169,22 @@ class LocalCluster:
         # What configures this process must not configure the nodes; and they run the same source.
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("FENCEPOST_")}
         self.environment = {**inherited, "PYTHONPATH": _source(), **(environment or {})}
-        self._questions = Client(list(self.endpoints.values()), timeout_s=QUESTION_TIMEOUT_S)
-        write_cluster(folder, self.peers, cluster_id=self.cluster_id, definitions="\n" + definitions)
+        write_cluster(folder, self.peers, cluster_id=self.cluster_id, definitions="\n" + definitions, tls=tls)
+        self.credentials = self.credentials_of(ADMIN) if tls else None
+        self._questions = Client(
+            list(self.endpoints.values()), timeout_s=QUESTION_TIMEOUT_S, credentials=self.credentials
+        )
+
+    def credentials_of(self, name: str) -> Credentials:
+        folder = self.folder / TLS_FOLDER
+        return Credentials(ca=folder / "ca.crt", cert=folder / f"{name}.crt", key=folder / f"{name}.key")
+
+    def issue(self, name: str, *roles: str) -> Credentials:
+        """Issue or replace a certificate of a cluster with ``tls``."""
+        from ...runtime.authority import Authority, replace_files
+
+        replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
+        return self.credentials_of(name)
 
     async def __aenter__(self) -> LocalCluster:
         return self
@@ -177,6 +201,9 @@ class LocalCluster:
         own = node_tables(
             self.cluster_id, node, peer, client_address(peer), self.peers, join=True, incarnation=incarnation
         )
+        if self.credentials is not None:
+            self.issue(node, "peer")
+            own += tls_table(node)
         (self.folder / f"{node}.toml").write_text(f"{own}\n{self._definitions}", encoding="utf-8")
         self.nodes = (*self.nodes, node)
         self.peers[node], self.endpoints[node] = peer, client_address(peer)
@@ -253,9 +280,12 @@ class LocalCluster:
 
     # -- questions ----------------------------------------------------------------------------------
 
-    def client(self, *, timeout_s: float = 30.0) -> Client:
-        """A new client of the whole cluster."""
-        return Client(list(self.endpoints.values()), cluster_id=self.cluster_id, timeout_s=timeout_s)
+    def client(self, *, timeout_s: float = 30.0, credentials: Credentials | None = None) -> Client:
+        """A new client of the whole cluster; with ``tls``, by default the administrator."""
+        credentials = credentials or self.credentials
+        return Client(
+            list(self.endpoints.values()), cluster_id=self.cluster_id, timeout_s=timeout_s, credentials=credentials
+        )
 
     async def call(self, node: str, method: str, parameters: dict[str, Any] | None = None) -> Any:
         """Ask one node. Raises the node's error, or NoEndpoint if it does not answer."""

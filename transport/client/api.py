@@ -14,6 +14,7 @@ from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, enco
 from ...raft.ports import Answer, Clock, Randomness, Wait
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
+from ..tls.credentials import Credentials
 from .bulk import submit_window
 from .calls import Call, call_each
 from .engine import Engine
@@ -32,7 +33,7 @@ class Client:
     are learned from them. An empty ``cluster_id`` accepts any cluster. Times are in seconds. A connection with
     pending requests is dropped after four silent intervals of ``sweep_s``. With ``unreachable_after_s``, submissions
     fail once no endpoint has been reachable for that long; by default they wait for their timeout, which lets a
-    cluster restart. Use it as an async context manager::
+    cluster restart. ``credentials`` turn on TLS and identify the client. Use it as an async context manager::
 
         async with Client(["127.0.0.1:7101", "127.0.0.1:7102"]) as client:
             answer = await client.submit(Command("op-1", "ledger", "credit", "", b"{}"))
@@ -53,6 +54,7 @@ class Client:
         resolver: Resolver | None = None,
         sweep_s: float = SWEEP_S,
         unreachable_after_s: float | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         if isinstance(endpoints, str) or not endpoints:
             raise ConfigurationError("no endpoint given", next_step="--endpoints host:port[,host:port...]")
@@ -63,7 +65,16 @@ class Client:
         def make_engine() -> Engine:
             # Each loop needs its own resolver, and each forked process its own random state.
             random, names = randomness or SystemRandomness(), resolver or ThreadResolver()
-            options = ClientOptions(cluster_id, connect_timeout_s, now_ns, random, names, sweep_s, unreachable_after_s)
+            options = ClientOptions(
+                cluster_id,
+                connect_timeout_s,
+                now_ns,
+                random,
+                names,
+                sweep_s,
+                unreachable_after_s,
+                credentials or Credentials(),
+            )
             return Engine(addresses, options)
 
         self._engines = Engines(make_engine)

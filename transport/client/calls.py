@@ -72,8 +72,8 @@ class Call:
                     await asyncio.sleep(PROBE_PAUSE_S)
         except TimeoutError as error:
             message = f"no leader answered {self.method} within {self.timeout_s:g} s"
-            cause = endpoints.overload() or NoLeader(message, tried=endpoints.tried(), next_step="fencepost status")
-            raise self._failure(cause) from error
+            cause = NoLeader(message, tried=endpoints.tried(), next_step="fencepost status")
+            raise self._failure(endpoints.overload() or endpoints.credentials_refusal() or cause) from error
         raise self._failure(self._unreachable())
 
     async def _ask(self, endpoint: Endpoint) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from ...raft.core.errors import Busy, FencepostError, HandshakeRefused
+from ...raft.core.errors import Busy, FencepostError, HandshakeRefused, TlsFailed
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
@@ -93,6 +93,11 @@ class Endpoints:
         """The error to report if any endpoint refused the handshake."""
         first = next((each.refusal for each in self if each.refusal), None)
         return first and type(first)(first.message, tried=self.tried(), next_step=first.next_step)
+
+    def credentials_refusal(self) -> HandshakeRefused | None:
+        """The error to report if TLS or authentication fails with the leader, or with every node that is running."""
+        refusal = self.refusal() if not self.any_up or (self.named and self.named.refusal) else None
+        return refusal if refusal and refusal.exit_code == TlsFailed.exit_code else None
 
     def tried(self) -> list[str]:
         """One line for each endpoint that was given or tried."""

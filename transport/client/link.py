@@ -17,6 +17,7 @@ from ..codec import FrameType, Welcome, encode_call, error_of
 from ..dialling import OutgoingConnection, dial
 from ..framing import BODY_BYTES_MAX
 from ..handshake import hello_of_client
+from ..tls.credentials import Credentials
 
 _ANSWER = int(FrameType.ANSWER)
 
@@ -34,6 +35,7 @@ class ClientOptions(NamedTuple):
     resolver: Resolver
     sweep_s: float
     unreachable_after_s: float | None
+    credentials: Credentials = Credentials()
 
 
 class LinkLost(TransportError):
@@ -176,7 +178,11 @@ class Endpoint:
             return self._attempt
         options = self._options
         dialling = dial(
-            self.address, lambda: ClientLink(self, owner, self.cluster_id), options.resolver, options.connect_timeout_s
+            self.address,
+            lambda: ClientLink(self, owner, self.cluster_id),
+            options.resolver,
+            options.connect_timeout_s,
+            options.credentials,
         )
         attempt = asyncio.create_task(dialling, name=f"fencepost-connect-{self.address}")
         self._attempt = attempt

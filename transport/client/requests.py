@@ -105,10 +105,14 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
             next_step="send fewer requests at once, or allow more time",
         )
     kind: type[ClientError] = LeadershipLost if request.last_code == "LEADERSHIP_LOST" else NoLeader
-    return endpoints.overload() or kind(
-        f"no leader {within}, so nothing was committed; safe to retry",
-        tried=tried,
-        next_step="fencepost status",
+    return (
+        endpoints.overload()
+        or endpoints.credentials_refusal()
+        or kind(
+            f"no leader {within}, so nothing was committed; safe to retry",
+            tried=tried,
+            next_step="fencepost status",
+        )
     )
 
 
@@ -123,10 +127,14 @@ def closing_of(request: Request, tried: Sequence[str]) -> FencepostError:
 def no_endpoint(
     how_long: str, endpoints: Endpoints, consequence: str = ", so nothing was committed; safe to retry"
 ) -> FencepostError:
-    return endpoints.overload() or NoEndpoint(
-        f"no endpoint could be reached {how_long}{consequence}",
-        tried=endpoints.tried(),
-        next_step="start a node, or check --endpoints",
+    return (
+        endpoints.overload()
+        or endpoints.credentials_refusal()
+        or NoEndpoint(
+            f"no endpoint could be reached {how_long}{consequence}",
+            tried=endpoints.tried(),
+            next_step="start a node, or check --endpoints",
+        )
     )
 
 

@@ -15,6 +15,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from ...raft.core.errors import FencepostError
 from ...raft.outbox.codec import Command
 from ...raft.ports import Answer, Wait
+from ..tls.credentials import Credentials
 from .api import Client
 from .requests import closed_error
 
@@ -54,6 +55,7 @@ class SyncClient:
         connect_timeout_s: float = 2.0,
         timeout_s: float = 30.0,
         unreachable_after_s: float | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         self._client = Client(
             endpoints,
@@ -61,6 +63,7 @@ class SyncClient:
             connect_timeout_s=connect_timeout_s,
             timeout_s=timeout_s,
             unreachable_after_s=unreachable_after_s,
+            credentials=credentials,
         )
         self._workers: dict[int, _Worker] = {}
         weakref.finalize(self, _stop, self._workers)

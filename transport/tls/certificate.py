@@ -1,0 +1,35 @@
+"""The identity in a verified certificate: the common name, and roles as URIs among the subject alternative names."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import quote, unquote
+
+_ROLE = "fencepost:role:"
+
+
+class Certificate(NamedTuple):
+    name: str
+    """For a node, its id."""
+    roles: tuple[str, ...]
+    serial: str
+    """Upper-case hexadecimal, as OpenSSL prints it."""
+    expires_s: int
+    """Unix time."""
+
+
+def certificate_of(decoded: Mapping[str, Any]) -> Certificate:
+    """Convert the result of ``getpeercert``."""
+    names = [value for part in decoded.get("subject", ()) for key, value in part if key == "commonName"]
+    roles = roles_in(value for kind, value in decoded.get("subjectAltName", ()) if kind == "URI")
+    return Certificate(", ".join(names), roles, decoded["serialNumber"], ssl.cert_time_to_seconds(decoded["notAfter"]))
+
+
+def role_uri(role: str) -> str:
+    return _ROLE + quote(role, safe=":*")
+
+
+def roles_in(uris: Iterable[str]) -> tuple[str, ...]:
+    return tuple(unquote(uri.removeprefix(_ROLE)) for uri in uris if uri.startswith(_ROLE))

@@ -1,0 +1,91 @@
+"""How a client verifies the cluster and proves who it is."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec import structs
+
+from ...raft.core.errors import TlsFailed
+from ..address import is_loopback
+from ..codec import Hello
+from .certificate import Certificate
+from .contexts import Files
+from .layer import ClientLayer
+from .node import NodeTls
+
+TOKEN_LENGTH_MAX = 1024
+
+
+class Credentials:
+    """The ``credentials`` of a :class:`Client` or :class:`SyncClient`. Raises :class:`TlsFailed` for unusable files.
+
+    ``ca`` is a PEM file of trusted authorities, and turns on TLS. The client identifies itself with ``cert`` and
+    ``key`` (PEM files), or with ``token``. Changed files are read again for the next connection. Without TLS, a token
+    is sent only to loopback addresses, unless ``insecure`` is set; that never disables verification.
+    """
+
+    _allow_plain = False
+    _on_behalf_of: Certificate | None = None
+
+    def __init__(
+        self,
+        *,
+        ca: Path | str | None = None,
+        cert: Path | str | None = None,
+        key: Path | str | None = None,
+        token: str = "",
+        insecure: bool = False,
+    ) -> None:
+        if key and not cert:
+            raise TlsFailed("a key was given without its certificate", next_step="add cert (--cert FILE)")
+        if cert and not ca:
+            raise TlsFailed("a certificate was given without the cluster's authority", next_step="add ca (--ca FILE)")
+        self._token = token = token.strip()
+        if len(token) > TOKEN_LENGTH_MAX or not (token.isascii() and token.isprintable()):
+            raise TlsFailed(f"a token is one line of at most {TOKEN_LENGTH_MAX} ASCII characters")
+        self._insecure = insecure
+        self.ca, self.cert, self.key = (Path(each).absolute() if each else None for each in (ca, cert, key))
+        self._files = files = Files(self.ca, self.cert, self.key) if self.ca else None
+        if files is not None:
+            self._stamp, self._context = files.stamp(), files.context(server=False)
+
+    def _layer(self, inner: asyncio.Protocol, host: str) -> ClientLayer | None:
+        if self._files is None:
+            return None
+        if (stamp := self._files.stamp()) != self._stamp:
+            with suppress(TlsFailed):  # Half replaced: the next connection tries again.
+                self._context, self._stamp = self._files.context(server=False), stamp
+        return ClientLayer(inner, self._context, host.removesuffix("."))
+
+    def _introduce(self, hello: Hello, address: str, *, encrypted: bool) -> Hello:
+        if self._token and not (encrypted or self._insecure or is_loopback(address)):
+            raise TlsFailed(
+                f"the token was not sent, because the connection to {address} would not be encrypted",
+                next_step="add ca (--ca FILE), or accept the risk with insecure (--insecure)",
+            )
+        return structs.replace(hello, token=self._token, on_behalf_of=self._on_behalf_of)
+
+
+class NodeCredentials(Credentials):
+    """For a node that dials node ``to``, or any node: as itself, or with the token or certificate of a caller."""
+
+    def __init__(
+        self,
+        tls: NodeTls | None,
+        to: str = "",
+        *,
+        token: str = "",
+        on_behalf_of: Certificate | None = None,
+        insecure: bool = False,
+    ) -> None:
+        super().__init__(token=token, insecure=insecure)
+        self._tls = tls
+        self._to = to
+        self._on_behalf_of = on_behalf_of
+        self._allow_plain = tls is not None and tls.allow_plain and on_behalf_of is None
+
+    def _layer(self, inner: asyncio.Protocol, host: str) -> ClientLayer | None:
+        return None if self._tls is None else self._tls.layer(inner, self._to)

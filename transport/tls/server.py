@@ -1,0 +1,174 @@
+"""The accepting end of TLS, with limits on what an unknown client can cost."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+
+from ...raft.core.errors import FencepostError, TlsFailed
+from ..ratelimit import RateLimitedLog
+from .layer import HANDSHAKE_RECORD, TlsLayer
+from .node import NodeTls
+
+HANDSHAKE_BYTES_MAX = 32 * 1024
+HANDSHAKE_SHARE = 0.1
+"""The part of the loop's time that one port spends on the handshakes of unknown clients."""
+BURST_S = 0.1
+"""Unused handshake time accumulates up to this much."""
+
+
+class HandshakeQueue:
+    """Runs one port's handshake steps: one per loop iteration, within a CPU budget, and each remote host in turn."""
+
+    def __init__(self, cpu_s: Callable[[], float] = time.thread_time) -> None:
+        self._cpu_s = cpu_s
+        self._by_host: dict[str, deque[ServerLayer]] = {}
+        self._paid_at_s = float("-inf")
+        """The loop time at which the budget covers all work done so far."""
+        self._scheduled = False
+
+    def add(self, layer: ServerLayer) -> None:
+        waiting = self._by_host.setdefault(layer.host, deque())
+        # Finish what was begun, or under overload every handshake would time out half done.
+        waiting.insert(0 if layer.cost_s else len(waiting), layer)
+        self._schedule()
+
+    def remove(self, layer: ServerLayer) -> None:
+        self._by_host[layer.host].remove(layer)
+        if not self._by_host[layer.host]:
+            del self._by_host[layer.host]
+
+    def refund(self, layer: ServerLayer) -> None:
+        """Known clients are not throttled: all of them reconnect at once after a failover."""
+        self._paid_at_s -= layer.cost_s / HANDSHAKE_SHARE
+        layer.cost_s = 0.0
+
+    def _schedule(self) -> None:
+        if self._by_host and not self._scheduled:
+            self._scheduled = True
+            loop = asyncio.get_running_loop()
+            loop.call_later(max(0.0, self._paid_at_s - loop.time()), self._run)
+
+    def _run(self) -> None:
+        self._scheduled = False
+        if not self._by_host:
+            return
+        host = next(iter(self._by_host))
+        waiting = self._by_host[host] = self._by_host.pop(host)
+        self.remove(layer := waiting[0])
+        earliest_s = asyncio.get_running_loop().time() - BURST_S / HANDSHAKE_SHARE
+        began_s = self._cpu_s()
+        try:
+            layer.step()
+        finally:
+            spent_s = self._cpu_s() - began_s
+            layer.cost_s += spent_s
+            self._paid_at_s = max(self._paid_at_s, earliest_s) + spent_s / HANDSHAKE_SHARE
+            if layer.known:
+                self.refund(layer)
+            self._schedule()
+
+
+class ServerLayer(TlsLayer):
+    """``inner`` is connected at once, so its limits on time and number cover the TLS handshake too."""
+
+    _remote_certificate = "the client's certificate"
+
+    def __init__(
+        self,
+        inner: asyncio.Protocol,
+        tls: NodeTls,
+        queue: HandshakeQueue,
+        refusal: Callable[[FencepostError], bytes],
+        log: RateLimitedLog,
+    ) -> None:
+        super().__init__(inner)
+        self._tls = tls
+        self._queue = queue
+        self._refusal = refusal
+        self._log = log
+        self._handshake_bytes = 0
+        self._queued = self._plain = self.known = False
+        self.cost_s = 0.0
+        self.host = ""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.host = (transport.get_extra_info("peername") or "?")[0]
+        self._inner.connection_made(self)
+
+    def data_received(self, data: bytes) -> None:
+        if self.established:
+            self._incoming.write(data)
+            self._decrypt()
+        elif self._plain:
+            self._inner.data_received(data)
+        elif self._failure is not None:
+            self.abort()
+        elif self._handshake_bytes or data[0] == HANDSHAKE_RECORD:
+            self._incoming.write(data)
+            self._handshake_bytes += len(data)
+            if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+                self._socket.pause_reading()  # The excess may be a request that follows the handshake.
+            if not self._queued:
+                self._queued = True
+                self._queue.add(self)
+        elif self._tls.allow_plain:
+            self._plain = True
+            self._tls.plain.add(self)
+            self._inner.data_received(data)
+        else:
+            error = TlsFailed(
+                "this port requires TLS",
+                next_step="clients need --ca, with --cert and --key or a token; nodes need [tls]; HTTP needs https://",
+            )
+            self.write(self._refusal(error))
+            self.fail(error)
+
+    @property
+    def stage(self) -> int:
+        """How far the handshake has come: silent, waiting, begun, complete."""
+        return (self._handshake_bytes > 0) + (self._ssl is not None) + self.established
+
+    def step(self) -> None:
+        self._queued = False
+        if self.is_closing():
+            return
+        if self._ssl is None:
+            self._ssl = self._tls.server_context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+            self._tls.sessions.add(self)
+        excess = b""
+        if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+            data, cut = self._incoming.read(), HANDSHAKE_BYTES_MAX - self._handshake_bytes
+            self._incoming.write(data[:cut])
+            excess = data[cut:]
+        if self._handshake():
+            self.known = self.certificate is not None and not self._tls.revoked(self.certificate)
+            if excess and not self.is_closing():
+                self._socket.resume_reading()
+            self.data_received(excess)
+        elif excess:
+            self.fail(TlsFailed(f"a TLS handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
+
+    def authenticated(self) -> None:
+        """The client has proved who it is, for example by a token."""
+        self.known = True
+        self._queue.refund(self)
+
+    def fail(self, error: FencepostError) -> None:
+        if isinstance(error, TlsFailed):
+            self._log.warning("tls_failed", remote=self.host, reason=error.message, next_step=error.next_step)
+        if self._failure is None and self._outgoing.pending and not self.established:
+            # The client's first request is on its way. Closing now would reset the connection and lose the alert.
+            self._failure = error
+            self._flush()
+        else:
+            super().fail(error)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._queued:
+            self._queue.remove(self)
+        self._tls.plain.discard(self)
+        self._inner.connection_lost(self._failure or exc)
