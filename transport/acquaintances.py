@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 
 from ..raft.core.errors import DirectoryCopied, HandshakeRefused, StorageError, TransportError
+from ..raft.core.level import LevelUnsupported, check_supported
 from ..raft.logs import get_logger
 from .codec import Hello, Welcome
 from .connection import FramedConnection
@@ -56,6 +57,7 @@ class Acquaintances:
         """Check the peer that was dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
         check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
         self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
+        self._check_level(welcome)
         self._remember(peer, welcome.instance_id)
 
     def greeted(self, hello: Hello) -> None:
@@ -64,7 +66,19 @@ class Acquaintances:
             self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
         )
         self._check_process(hello.node_id, hello.instance_id, hello.boot, hello.process, dialled=False)
+        self._check_level(hello)
         self._remember(hello.node_id, hello.instance_id)
+
+    def _check_level(self, peer: Hello | Welcome) -> None:
+        try:
+            check_supported(peer.level, peer.level_needs, f"the cluster of node {peer.node_id}")
+        except LevelUnsupported as error:
+            if self._on_failure is not None:
+                self._on_failure(error)
+            # Not the error itself, which would stop the peer too.
+            raise HandshakeRefused(f"node {self._node.node_id} is stopping: {error.message}") from error
+        if self._node.levels is not None:
+            self._node.levels.admit(peer.node_id, peer.supported_level, peer.boot)
 
     def admitted(self, peer: str, connection: FramedConnection) -> None:
         self._connections[peer] = [*self._open_connections(peer), connection]

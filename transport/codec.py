@@ -74,6 +74,10 @@ class Hello(msgspec.Struct, frozen=True):
     boot: int = 0
     process: str = ""
     """See :class:`~.handshake.LocalNode`. Clients and older peers send neither ``boot`` nor ``process``."""
+    supported_level: int = 1
+    level: int = 1
+    level_needs: str = ""
+    """The highest feature level that a peer supports, its cluster's level, and the version which that needs."""
     state_digests: bool = False
     """Whether the sender accepts ``StateDigest``."""
     clocks: bool = False
@@ -99,6 +103,9 @@ class Welcome(msgspec.Struct, frozen=True):
     bootstrap_digest: str = ""
     boot: int = 0
     process: str = ""
+    supported_level: int = 1
+    level: int = 1
+    level_needs: str = ""
     state_digests: bool = False
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""

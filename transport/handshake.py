@@ -26,6 +26,7 @@ from ..raft.core.errors import (
     IncarnationMismatch,
     InstanceChanged,
 )
+from ..raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels
 from .address import dialable
 from .codec import Hello, Welcome
 
@@ -71,6 +72,7 @@ class LocalNode(NamedTuple):
     """How often its data directory has been opened."""
     process: str = ""
     """A random process id. Two processes with the same instance and boot reveal a copied directory."""
+    levels: KnownLevels | None = None
 
     @property
     def bootstrap_digest(self) -> str:
@@ -91,6 +93,7 @@ def hello_of_client(cluster_id: str = "") -> Hello:
 
 
 def welcome_to_peer(local: LocalNode) -> Welcome:
+    level = 1 if local.levels is None else local.levels.level
     return structs.replace(
         welcome_to_client(local),
         version=PEER_VERSION,
@@ -99,6 +102,9 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         process=local.process,
         state_digests=True,
         clocks=True,
+        supported_level=SUPPORTED_LEVEL,
+        level=level,
+        level_needs=FIRST_VERSIONS[level],
     )
 
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from ..raft.core.errors import AcknowledgedLost, FencepostError
+from ..raft.core.level import LevelUnsupported
 from ..raft.core.messages import AppendEntries, ClockQuery, ClockReading, InstallSnapshot, Message, StateDigest
 from ..raft.ports import Clock, PeerHandler, Randomness
 from .acquaintances import Acquaintances
@@ -253,8 +254,8 @@ class PeerTransport:
             raise error
 
     def told(self, error: FencepostError) -> None:
-        if isinstance(error, AcknowledgedLost | AlreadyRunning) and self._on_failure is not None:
-            # This node has lost state that others rely on: it must not vote, nor acknowledge anything.
+        if isinstance(error, AcknowledgedLost | AlreadyRunning | LevelUnsupported) and self._on_failure is not None:
+            # This node is too old, or has lost state that others rely on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
