@@ -1,0 +1,73 @@
+"""What holders and the leader agree on: limits, and the parameters of the ``lease.*`` calls.
+
+A client has one *session*, a random secret, and numbers its leases. Repeating a call is therefore harmless. The log
+holds only a hash of the secret, so no other client can renew or release those leases.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from ..core.errors import CommandInvalid
+
+TTL_MIN_S = 1
+TTL_MAX_S = 3600
+NAME_BYTES_MAX = 200
+CHECKPOINT_BYTES_MAX = 4096
+BATCH_MAX = 1000
+"""Leases in one call."""
+WAIT_S = 30.0
+"""``lease.wait`` is answered after this long, even if nothing has happened."""
+
+Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+TtlMs = Annotated[int, Meta(ge=TTL_MIN_S * 1000, le=TTL_MAX_S * 1000)]
+
+
+class Standing(StrEnum):
+    """The leader's answer about a lease. Only the first two confirm a renewal."""
+
+    WAITING = "waiting"
+    HELD = "held"
+    RESIGNED = "resigned"
+    GONE = "gone"
+    FULL = "full"
+    """Not created, because a limit was reached."""
+
+
+Report = tuple[int, str, str, bytes]
+"""Lease number, standing, token (for FULL, the reason), checkpoint."""
+
+
+class SessionCall(Struct):
+    session: Annotated[bytes, Meta(min_length=16, max_length=64)]
+
+
+class GrantCall(SessionCall):
+    leases: Annotated[list[tuple[Number, str, TtlMs, str, bool]], Meta(max_length=BATCH_MAX)]
+    """Number, scope, TTL, holder, whether to queue if the scope is held."""
+
+
+class KeepAliveCall(SessionCall):
+    leases: Annotated[list[tuple[Number, str]], Meta(max_length=BATCH_MAX)]
+    """Number, and the token that the client knows ("" while waiting). Only differences are reported."""
+
+
+class RevokeCall(SessionCall):
+    leases: Annotated[list[Number], Meta(max_length=BATCH_MAX)]
+
+
+class CheckpointCall(SessionCall):
+    lease: Number
+    token: Annotated[str, Meta(max_length=40)]
+    sequence: Number
+    data: Annotated[bytes, Meta(max_length=CHECKPOINT_BYTES_MAX)]
+
+
+def checked_name(what: str, name: object) -> str:
+    """Raises :class:`CommandInvalid` unless ``name`` can name a scope or a holder."""
+    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
+        raise CommandInvalid(f"a {what} is a printable string of 1 to {NAME_BYTES_MAX} bytes, not {name!r:.60}")
+    return str.__str__(name)  # The plain value of a subclass, such as an enum member.
