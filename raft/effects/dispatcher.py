@@ -196,6 +196,8 @@ class Dispatcher:
         """Handle the result of ``execute``, on the node's loop."""
         if isinstance(error, StaleLeader | DuplicateGeneration):
             # This leader is deposed. The commands have not failed: its successor has them.
+            if isinstance(error, StaleLeader):
+                self._managed.measures.refused.append((self._authority.token, batch.attempts))
             self._end(batch)
             self._on_trouble(error)
             return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from ..core.token import FencingToken
 from ..measures import EFFECT_BOUNDS_S, Seconds
 from ..ports import Attempt, AttemptOutcome, AttemptStatus
 from .activation import ActivationState
@@ -20,6 +21,8 @@ class ResourceMeasures:
         self.outcomes = dict.fromkeys(AttemptStatus, 0)
         self.replayed = 0
         """Duplicate attempts that the resource recognised and skipped."""
+        self.refused: list[tuple[FencingToken, Sequence[Attempt]]] = []
+        """Batches refused for a stale token, until the node's event list takes them."""
         self.seconds = Seconds(EFFECT_BOUNDS_S)
         """One observation per ``execute`` call."""
         self.stage_seconds: dict[ActivationState, float] = {}
