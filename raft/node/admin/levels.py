@@ -70,9 +70,6 @@ class FeatureLevels(LoopObserver):
             next_step=f"once every member runs {FIRST_VERSIONS[level]} or later:  fencepost cluster upgrade",
         )
 
-    def status(self) -> dict[str, int]:
-        return {"feature_level": self.level, "supported_level": SUPPORTED_LEVEL}
-
     def methods(self) -> dict[str, AdminCall]:
         return {"cluster.upgrade": self._upgrade}
 

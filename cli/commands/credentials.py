@@ -1,0 +1,85 @@
+"""``fencepost token create|list|revoke`` and ``fencepost cert revoke``."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from pathlib import Path
+
+import click
+
+from ...raft.core.errors import CommandInvalid
+from ...raft.core.principal import make_token, parse_roles, parse_serial, token_hash
+from ..app import Session, subcommand
+from ..output import Column
+from .upgrade import ask_upgraded_leader
+
+
+@subcommand(
+    examples=(
+        "fencepost token create dashboard --role read",
+        "fencepost token create shop --role 'submit:ledger*' --role 'scope:shop/*'",
+    ),
+    short_help="Create a token.",
+    help="Create an access token and print it. It is shown only once: the cluster stores its hash.",
+)
+@click.argument("name")
+@click.option(
+    "--role",
+    "roles",
+    multiple=True,
+    required=True,
+    help="read, submit[:PATTERN], scope[:PATTERN] or operate; repeatable.",
+)
+def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
+    token = make_token(name, secrets.token_bytes(32))
+    body = ask_upgraded_leader(session, "token.create", name=name, sha256=token_hash(token), roles=parse_roles(roles))
+    if session.render.machine:
+        session.render.show_text("Token", {**body, "token": token}, ())
+    else:
+        session.render.line(token)
+
+
+@subcommand(
+    "list",
+    examples=("fencepost token list", "fencepost token list -o json"),
+    short_help="List tokens.",
+    help="List the valid tokens, and the serial numbers of revoked certificates.",
+)
+def list_tokens(session: Session) -> None:
+    body = ask_upgraded_leader(session, "token.list")
+    columns = ("name", Column("roles", lambda row: " ".join(row["roles"])), "created=created_ns", "by=created_by")
+    footer = [f"revoked certificate {each['serial'].upper()}" for each in body["revoked_certificates"]]
+    session.render.show("TokenList", body, columns, rows="tokens", footer=footer)
+
+
+@subcommand(
+    examples=("fencepost token revoke dashboard", "fencepost token revoke shop -o json"),
+    short_help="Revoke a token.",
+    help="Revoke the token NAME on every node, and close its connections.",
+)
+@click.argument("name")
+def revoke(session: Session, name: str) -> None:
+    body = ask_upgraded_leader(session, "token.revoke", name=name)
+    session.render.show_text("TokenRevocation", body, [f"revoked token {name}"])
+
+
+@subcommand(
+    "revoke",
+    examples=("fencepost cert revoke 5D1C7A9E03B4F268", "fencepost cert revoke 5d:1c:7a:9e:03:b4:f2:68 -o json"),
+    short_help="Revoke a certificate.",
+    help="Revoke a certificate on every node, and close its connections. This cannot be undone. Tokens that it "
+    "created, and other certificates of the same name, stay valid.",
+)
+@click.argument("certificate", metavar="FILE|SERIAL")
+def revoke_certificate(session: Session, certificate: str) -> None:
+    if os.path.isfile(certificate):
+        from ...runtime.authority import describe  # Needs an extra, which a serial number does not.
+
+        certificate = describe(Path(certificate))["serial"]
+    try:
+        serial = parse_serial(certificate)
+    except CommandInvalid as error:
+        raise CommandInvalid("give a certificate's file or serial number", next_step=error.next_step) from None
+    body = ask_upgraded_leader(session, "cert.revoke", serial=serial)
+    session.render.show_text("CertificateRevocation", body, [f"revoked certificate {serial.upper()}"])
