@@ -49,7 +49,7 @@ def ask_upgraded_leader(session: Session, method: str, **parameters: Any) -> Any
 
 
 def level_lines(status: Mapping[str, Any]) -> Iterator[str]:
-    """What ``status`` says while the leader supports a higher level than its cluster has."""
-    level, supported = status.get("feature_level", 1), status.get("supported_level", 1)
-    if level < supported and status.get("confirmed"):
+    """What ``status`` says while the leader supports a higher level than the cluster has."""
+    level, supported = status["feature_level"], status["supported_level"]
+    if level < supported and status["leader"]:
         yield f"feature level {level} of {supported}; once every member is upgraded:  fencepost cluster upgrade"
