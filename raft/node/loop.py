@@ -20,6 +20,7 @@ from ..core.events import (
     ChangeConfiguration,
     Durable,
     Event,
+    PeerDown,
     Propose,
     Read,
     Receive,
@@ -216,6 +217,10 @@ class RaftLoop:
 
     def unreachable(self, peer: str) -> None:
         self.feed(Unreachable(self._clock.monotonic_ns(), peer))
+
+    def peer_down(self, peer: str) -> None:
+        if peer == self.raft.leader:
+            self.feed(PeerDown(self._clock.monotonic_ns(), peer))
 
     def propose(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose a client's entries. ``sink`` gets their results by ``keys``, one per entry."""
