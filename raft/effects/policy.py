@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -82,6 +82,8 @@ class ActivationPolicy:
     """Without the resource the leader is not ready, and steps down in case another node can reach it."""
     timeout_ns: int = 30_000_000_000
     """How long the leader waits before it steps down."""
+    before: Callable[[Mapping[str, str], Callable[[], bool]], Awaitable[None]] | None = None
+    """Must succeed once per term before the claim. Takes environment variables and whether this node still leads."""
 
 
 def began_ns(operation: Operation) -> int:
