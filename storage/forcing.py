@@ -30,7 +30,7 @@ from ..raft.core.events import Persist
 from ..raft.logs import get_logger
 from .disk import Disk, RealDisk
 from .failures import corrupt_file, disk_failure
-from .formatting import IDENTITY, INSTANCES, RECOVERING, Identity
+from .formatting import IDENTITY, INSTANCES, RECOVERING, Identity, write_identity
 from .identity import DataDirectory, read_identity
 from .log_store import FileLogStore
 from .reader import read_log, read_snapshot
@@ -173,7 +173,7 @@ def force_recovery(
             write_state(disk, root / INSTANCES, INSTANCES, {})
             voters = decode_configuration(underway.entry.data).voters
             raised = identity._replace(incarnation=underway.incarnation, voters=voters)
-            write_state(disk, root / IDENTITY, IDENTITY, raised._asdict())
+            write_identity(disk, root / IDENTITY, raised)
         _finish(disk, root)
     finally:
         directory.close()

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ..raft.core.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
+from ..raft.core.level import FIRST_VERSIONS, check_supported
 from ..raft.logs import get_logger
 from .chain import MANIFEST, Manifest, last_segment, write_manifest
 from .disk import Disk
@@ -32,6 +33,7 @@ _log = get_logger("fencepost.storage")
 
 LOCK = "lock"
 IDENTITY = "identity"
+IDENTITY_FORMAT = 2
 FORMATTING = "identity.new"
 RESTORING = "identity.restoring"
 """What :mod:`.restoring` has begun and not finished."""
@@ -51,20 +53,34 @@ class Identity(NamedTuple):
     """32 hexadecimal digits."""
     voters: tuple[str, ...]
     """The voters at formatting. What the log says since then is newer (S57)."""
+    level: int = 1
+    """The highest feature level that the node has applied."""
+
+
+def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
+    """Above level 1 the file has format 2, so that versions without feature levels refuse the directory."""
+    body = identity._asdict()
+    if identity.level == 1:
+        del body["level"]
+        write_state(disk, path, IDENTITY, body)
+    else:
+        write_state(disk, path, IDENTITY, {**body, "needs": FIRST_VERSIONS[identity.level]}, IDENTITY_FORMAT)
 
 
 def decode_identity(path: Path, data: bytes | None) -> Identity:
     """The identity in the content of its file; None for no file.
 
-    Raises StorageCorrupt, StorageFormatUnknown; DirectoryMismatch if there is no file.
+    Raises StorageCorrupt, StorageFormatUnknown, LevelUnsupported; DirectoryMismatch if there is no file.
     """
     if data is None:
         raise DirectoryMismatch(
             f"{path.parent} is not a fencepost data directory: it has no file named {path.name}",
             next_step="check the path",
         )
-    body = decode_state(path, IDENTITY, data)
+    body = decode_state(path, IDENTITY, data, IDENTITY_FORMAT)
     try:
+        level = int(body.get("level", 1))
+        check_supported(level, body.get("needs", ""), str(path.parent))
         instance_id = _text(body["instance_id"])
         if len(bytes.fromhex(instance_id)) != 16:
             raise ValueError("an instance id has 32 hexadecimal digits")
@@ -74,6 +90,7 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             node_id=_text(body["node_id"]),
             instance_id=instance_id,
             voters=tuple(map(_text, body["voters"])),
+            level=level,
         )
     except (KeyError, TypeError, ValueError) as error:
         raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
@@ -166,7 +183,7 @@ def format_directory(
     """
     instance = bytes.fromhex(identity.instance_id)
     log_path = root / LOG
-    write_state(disk, root / marker, IDENTITY, identity._asdict())
+    write_identity(disk, root / marker, identity)
     try:
         _clear_log(disk, log_path)
         if not is_directory(disk, root / SNAPSHOTS):

@@ -3,7 +3,7 @@
 ::
 
     DIR/lock         locked by the operating system while the directory is open
-    DIR/identity     cluster id, incarnation, node id, instance id, voters; written once
+    DIR/identity     cluster id, incarnation, node id, instance id, voters, feature level
     DIR/boot         how often the directory was opened
     DIR/instances    the instance ids under which peers have been met
     DIR/log/         the log
@@ -50,6 +50,7 @@ from .formatting import (
     names_in,
     refuse_orphaned,
     refuse_unfinished,
+    write_identity,
 )
 from .reserve import RESERVE, RESERVE_BYTES, Reserve
 from .segments import clear_temporaries
@@ -82,6 +83,7 @@ class DataDirectory:
         self.node_id = identity.node_id
         self.instance_id = identity.instance_id
         self.voters = identity.voters
+        self.level = identity.level
         self.boot = boot
         """1 at the first open; raised durably by every one since."""
         self.created = created
@@ -173,6 +175,12 @@ class DataDirectory:
         instances = {**self._instances, node_id: instance_id}
         self.reserve.spend(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))
         self._instances = instances
+
+    def record_level(self, level: int) -> None:
+        """Durably keep out versions that do not support this feature level. Raises StorageFull or StorageError."""
+        identity = Identity(self.cluster_id, self.incarnation, self.node_id, self.instance_id, self.voters, level)
+        self.reserve.spend(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
+        self.level = level
 
     def close(self) -> None:
         """Release the lock. The log store has to be closed before. May be called again."""
