@@ -9,11 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from ..core.entry import Entry, EntryKind, Snapshot
-from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired
+from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused
 from ..core.events import Role, RoleChange
-from ..outbox.codec import PAYLOAD_BYTES_MAX, decode_submission, digest
+from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, digest
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
+from ..outbox.retention import is_expired
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import AdminCall, Query, request_failure
 from .admin.router import CallRouter
@@ -135,6 +136,22 @@ class ClientService(LoopObserver):
         if self._done_waiters:
             self._closed.add(connection)
             self._turn_or_flush()
+
+    def refusal(self, command: Command) -> FencepostError | None:
+        """The error with which the applied state would refuse this command's id."""
+        known = self._machine.operations.get(command.operation_id)
+        if known is None:
+            return _expired(command.operation_id) if is_expired(self._machine, command.operation_id) else None
+        if known.digest == digest(command):
+            return None
+        return OperationIdReused(
+            f"operation id {command.operation_id!r} belongs to another command, at index {known.index}"
+        )
+
+    def unfinished(self, resource: str, indexes: Sequence[int]) -> list[int]:
+        """Those of a resource's commands, by log index, that have no outcome yet."""
+        pending = self._machine.pending.get(resource, ())
+        return [index for index in indexes if index in pending]
 
     # -- LoopObserver -----------------------------------------------------------------------------
 
