@@ -32,6 +32,7 @@ cluster = FencepostGroup(
         "transfer-leader": ".commands.handover:transfer_leader",
         "step-down": ".commands.handover:step_down",
         "events": ".commands.events:events",
+        "upgrade": ".commands.upgrade:upgrade",
         "recover": ".commands.recover:recover",
     },
 )
@@ -46,6 +47,17 @@ member = FencepostGroup(
         "add": ".commands.member:add",
         "promote": ".commands.member:promote",
         "remove": ".commands.member:remove",
+    },
+)
+
+token = FencepostGroup(
+    "token",
+    help="Create, list and revoke access tokens.",
+    examples=("fencepost token create dashboard --role read", "fencepost token list"),
+    lazy={
+        "create": ".commands.credentials:create",
+        "list": ".commands.credentials:list_tokens",
+        "revoke": ".commands.credentials:revoke",
     },
 )
 
@@ -153,6 +165,7 @@ debug = FencepostGroup(
         "cluster": cluster,
         "node": node,
         "member": member,
+        "token": token,
         "status": ".commands.status:status",
         "submit": ".commands.submit:submit",
         "command": command,

@@ -15,14 +15,18 @@ from typing import Any, Protocol
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.errors import AcknowledgedLost
+from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
 from ..raft.effects.coordinator import EffectsCoordinator
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime
 from ..raft.logs import get_logger
+from ..raft.node.access.gate import Gate
 from ..raft.node.admin.backup import BackupCalls
 from ..raft.node.admin.commands import CommandCalls
+from ..raft.node.admin.credentials import CredentialCalls
+from ..raft.node.admin.levels import FeatureLevels
 from ..raft.node.admin.log import LogCalls
 from ..raft.node.admin.members import MemberCalls
 from ..raft.node.admin.queries import NodeQueries
@@ -113,6 +117,7 @@ class Settings:
     snapshots_kept: int = KEPT
     log_commands: Lines = Lines.SOME
     definitions_digest: str = ""
+    initial_level: int = SUPPORTED_LEVEL
 
 
 class AssembledNode:
@@ -125,6 +130,7 @@ class AssembledNode:
         self._recover(ports)
         # Processes on copies of one directory have the same boot count; this tells them apart.
         process = directory.entropy(4).hex()
+        known_levels = KnownLevels()
         self.identity = LocalNode(
             directory.cluster_id,
             directory.incarnation,
@@ -134,6 +140,7 @@ class AssembledNode:
             directory.voters,
             directory.boot,
             process,
+            known_levels,
         )
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
@@ -174,7 +181,19 @@ class AssembledNode:
         self.divergence = loop.divergence = DivergenceWatch(loop, self.transport.send)
         self.events = RecentEvents(directory.node_id, self.clock.time_ns, self.effects.stale_refusals)
         self.measures = NodeMeasures(loop)
+        self.levels = FeatureLevels(
+            loop,
+            known_levels,
+            initial_level=settings.initial_level,
+            created=directory.created,
+            record=lambda level: None,
+            links=self._links,
+            leader_address=self.transport.client_address,
+        )
         self.service = self._service(ports)
+        self.gate = Gate(loop, self.service)
+        loop.observe(self.levels)
+        loop.observe(self.gate)
         log = CommandLog(loop, settings.log_commands)
         for observer in (self.peers, self.effects, self.service, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
@@ -234,6 +253,7 @@ class AssembledNode:
             machine=self.machine,
             identity={
                 **identity,
+                "supported_level": SUPPORTED_LEVEL,
                 "boot": self.identity.boot,
                 "definitions_digest": self.settings.definitions_digest,
                 "retention_wanted": self.settings.retention._asdict(),
@@ -252,15 +272,18 @@ class AssembledNode:
         self.export = BackupCalls(
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
+        credentials = CredentialCalls(self.applier.cluster, self.levels)
         return ClientService(
             loop=loop,
             machine=self.machine,
             leader_address=address,
-            queries={**queries.methods(), **ports.queries},
+            queries={**queries.methods(), "token.list": credentials.list, **ports.queries},
             slow_queries={
                 "resource.fences": effects.fences,
                 **effects.modes.methods(),
                 **MemberCalls(loop, leader_address=address, addresses=self._addresses).methods(),
+                **self.levels.methods(),
+                **credentials.methods(),
                 **self.handover.methods(),
                 **self.export.methods(),
                 **LogCalls(loop, reader, self.log_store.read).methods(),

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from ..raft import values
+from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.core.options import SECOND
 from ..raft.effects.policy import RetryPolicy
 from ..raft.node.command_log import Lines
@@ -34,6 +35,12 @@ class ClusterConfiguration:
         count(1, 2**63 - 1),
         "written by `fencepost member config` after a restore; read only while the data directory is empty",
         default=1,
+    )
+    initial_level: int = setting(
+        "initial_level",
+        count(0, SUPPORTED_LEVEL),
+        "a new cluster's feature level, read at its first election; 0 for the highest, once all nodes have connected",
+        default=0,
     )
 
 

@@ -191,6 +191,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         segment_bytes=configuration.storage.segment_bytes,
         low_bytes=configuration.storage.low_bytes,
         snapshots_kept=configuration.snapshots.kept,
+        initial_level=configuration.cluster.initial_level,
         log_commands=Lines(configuration.node.log_commands),
         definitions_digest=definitions_digest(configuration, parts.definitions),
     )

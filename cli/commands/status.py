@@ -16,6 +16,7 @@ from ..output import Column, Renderer, retention_text
 from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
 from .parameters import interval_option
 from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings
+from .upgrade import level_lines
 
 STATUS_TIMEOUT_S = 2.0
 """The limit for one round of queries, so that a frozen node does not use up the whole timeout."""
@@ -71,6 +72,7 @@ def show(render: Renderer, body: Mapping[str, Any]) -> None:
         kept = f"{outbox['operations']:,} remembered, {outbox['forgotten']:,} forgotten"
         retention = retention_text(outbox["retention_ns"], outbox["retention_count"])
         footer.append(f"commands: {kept}; retention {retention}")
+    footer += level_lines(body)
     footer += blocked_lane_lines(body["blocked_lanes"])
     render.show("Status", body, _COLUMNS, rows="nodes", footer=footer)
     for warning in body["warnings"]:
@@ -89,6 +91,8 @@ def summarise(answers: Mapping[str, Any]) -> dict[str, Any]:
         "last_election": _last_election(bodies),
         "outbox": _outbox(bodies),
         "blocked_lanes": blocked_lanes(newest),
+        "feature_level": newest.get("feature_level", 1),
+        "supported_level": newest.get("supported_level", 1),
         "clock": newest.get("clock"),
         "warnings": [
             *_warnings(bodies),

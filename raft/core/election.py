@@ -90,8 +90,9 @@ def _become_leader(state: RaftState) -> None:
     state.uncommitted.extend([(entry.index, len(entry.data)) for entry in inherited])
     state.uncommitted_bytes = sum([len(entry.data) for entry in inherited])
     state.term_start_index = state.log.last_index + 1
+    data = state.first_entry_data() if state.term_start_index == 1 else b""
     state.append_entries(
-        [Entry(state.term_start_index, state.current_term, EntryKind.NO_OP, state.log.last_time_ns, b"")]
+        [Entry(state.term_start_index, state.current_term, EntryKind.NO_OP, state.log.last_time_ns, data)]
     )
     state.report_role("elected")
     broadcast_append(state)

@@ -67,6 +67,8 @@ class RaftState:
         self.node_id = node_id
         self.options = options
         self.between = between
+        self.first_entry_data: Callable[[], bytes] = bytes
+        """The data of the no-op at index 1, asked for if this node is elected with an empty log."""
         self.now = now
         self.out = Effects()
         self.snapshot = snapshot

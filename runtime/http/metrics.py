@@ -70,6 +70,10 @@ def _node(out: _Scrape, node: AssembledNode) -> None:
     roles = out.gauge("role", "1 for the current role.")
     for role in Role:
         roles.add(role is raft.role, role=role.value)
+    out.gauge("feature_level", "The cluster's feature level.").add(node.levels.level)
+    refusals = out.counter("access_refusals", "Unknown or revoked credentials, and requests that lacked a right.")
+    for code, count in node.gate.refusals.items():
+        refusals.add(count, code=code)
     out.gauge("term", "The current term.").add(raft.current_term)
     out.gauge("has_leader", "1 while the node knows a leader.").add(bool(raft.leader))
     out.gauge("holds_lease", "1 while the node is the leader and its lease is valid.").add(loop.holds_lease())

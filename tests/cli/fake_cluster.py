@@ -82,7 +82,7 @@ class FakeNode:
         if self.node_id in self.cluster.frozen:
             return
         try:
-            if method.startswith(("member.", "cluster.")):
+            if method.startswith(("member.", "cluster.")) and method != "cluster.upgrade":
                 body = self.cluster.members.call(self.node_id, method, parameters)
             else:
                 body = getattr(self, "call_" + method.replace(".", "_"))(**parameters)
@@ -135,6 +135,17 @@ class FakeNode:
             "uptime_s": 1.0,
             "pid": 1,
         }
+
+    def call_cluster_upgrade(self, dry_run=False):
+        return {"previous_level": 1, "feature_level": 2}
+
+    def call_token_list(self):
+        return {"tokens": [{"name": "shop", "roles": ["read"]}], "revoked_certificates": []}
+
+    def call_token_create(self, **parameters):
+        return parameters
+
+    call_token_revoke = call_cert_revoke = call_token_create
 
     def call_events(self) -> dict[str, Any]:
         activation = {

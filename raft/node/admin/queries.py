@@ -78,6 +78,7 @@ class NodeQueries:
             "commit_index": raft.commit_index,
             "last_index": raft.log.last_index,
             "applied_index": self.loop.applier.last_applied,
+            "feature_level": self.loop.applier.cluster.level,
             "writes": raft.write_sequence,
             "voters": list(raft.configuration.voters),
             "outgoing": list(raft.configuration.outgoing),
