@@ -17,7 +17,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
         "run `git config core.symlinks true` and `git checkout -- src`, or install the published wheel"
     )
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 if TYPE_CHECKING:
     from typing import Self
@@ -59,6 +59,8 @@ if TYPE_CHECKING:
         WrongCluster,
         WrongState,
     )
+    from .raft.core.level import LevelTooLow
+    from .raft.core.principal import PermissionDenied, Unauthenticated
     from .raft.core.token import FencingToken
     from .raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
     from .raft.outbox import codec as _codec
@@ -139,6 +141,7 @@ __all__ = [
     "HandshakeRefused",
     "Leadership",
     "LeadershipLost",
+    "LevelTooLow",
     "LogEntry",
     "ModeRefused",
     "ModeUnsupported",
@@ -156,6 +159,7 @@ __all__ = [
     "Outcome",
     "OutcomeUnknown",
     "Permanent",
+    "PermissionDenied",
     "PythonEffect",
     "PythonResource",
     "Resource",
@@ -173,6 +177,7 @@ __all__ = [
     "TooLarge",
     "TransferRefused",
     "TransportError",
+    "Unauthenticated",
     "Wait",
     "WrongCluster",
     "WrongState",
@@ -201,12 +206,14 @@ _HOMES = {
     "Guarantee": "raft.ports",
     "Handle": "runtime.embedding.handle",
     "Leadership": "runtime.embedding.values",
+    "LevelTooLow": "raft.core.level",
     "LogEntry": "runtime.embedding.values",
     "Node": "runtime.embedding.node",
     "NodeSettings": "runtime.embedding.settings",
     "NodeStatus": "runtime.embedding.values",
     "Outbox": "runtime.embedding.outbox",
     "Permanent": "raft.handlers",
+    "PermissionDenied": "raft.core.principal",
     "PythonEffect": "resources.python.adapter",
     "PythonResource": "resources.python.adapter",
     "Resource": "raft.ports",
@@ -215,6 +222,7 @@ _HOMES = {
     "Retryable": "raft.handlers",
     "StateMachine": "runtime.embedding.machine",
     "SyncClient": "transport.client.sync",
+    "Unauthenticated": "raft.core.principal",
     "Wait": "raft.ports",
 }
 """Where a public name lives, if not in ``raft.core.errors``."""
