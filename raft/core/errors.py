@@ -406,6 +406,22 @@ class CommandFailed(ClientError):
     exit_code = 8
 
 
+class ScopeHeld(ClientError):
+    """The scope had another holder until the timeout. Nothing was executed."""
+
+    code = "SCOPE_HELD"
+    outcome = Outcome.RETRY
+    exit_code = 4
+
+
+class LeaseLost(ClientError):
+    """The scope was lost, and may have another holder. Work under its token may be incomplete."""
+
+    code = "LEASE_LOST"
+    outcome = Outcome.UNKNOWN
+    exit_code = 5
+
+
 class CheckFailed(FencepostError):
     """A check found a violated guarantee."""
 

@@ -49,7 +49,7 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 # Directions inside the package. A module may always import from its own room.
 ROOMS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
-    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers"),
+    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
@@ -61,11 +61,12 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.fsync": frozenset(),
     "raft.logs": frozenset(),
     "raft.outbox": frozenset({"raft.core"}),
-    "raft.node": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
+    "raft.coordination": frozenset({"raft.core"}),
+    "raft.node": frozenset({"raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
     "raft.effects": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.handlers"}),
     "storage": frozenset({"raft.core", "raft.ports"}),
-    "transport": frozenset({"raft.core", "raft.ports", "raft.outbox"}),
-    "resources": frozenset({"raft.core", "raft.ports", "raft.handlers"}),
+    "transport": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.outbox"}),
+    "resources": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.handlers"}),
     "runtime": frozenset(ROOMS) - {"cli", "jepsen"},
     "jepsen": frozenset(ROOMS) - {"cli"},
     "cli": frozenset(ROOMS),
