@@ -57,6 +57,8 @@ class ResourceSession:
         self.filled = False
         """The queue has been filled from the replicated state, so new commands must be offered to it."""
         self.claiming = False
+        self._before = managed.activation_policy.before
+        """None once it has succeeded."""
         self.claim_failures = 0
         """Failures since the last successful effect. A successful claim alone does not prove the resource healthy."""
         self.retry: asyncio.TimerHandle | None = None
@@ -118,13 +120,29 @@ class ResourceSession:
             overdue = self._context.node_loop.guarded(self._overdue)
             self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)
         token, holder, resource = self._authority.token, self._authority.holder, self.resource
+        variables = self._variables() if self._before else {}
 
         async def claim() -> Fence | None:
+            if self._before:
+                async with bounded(policy.timeout_ns / 1e9, "before_activation"):
+                    await self._before(variables, self._authority.valid)
+                self._before = None
+                _LOG.info("before_activation succeeded", **self._log_fields)
             async with bounded(ANSWER_TIMEOUT_S, f"resource {self.name!r} to the claim of {token}"):
                 await resource.open()
                 return checked_fence(self.name, await resource.claim(token, holder))
 
         self._context.runtime.run(claim, self._claimed)
+
+    def _variables(self) -> dict[str, str]:
+        """For ``before_activation``. A leader since the last activation in the log cannot have used the resource."""
+        node, last = self._context.node_id, self._context.machine.tokens.get(self.name)
+        previous = last.holder.partition("/")[0] if last else ""
+        return {
+            "FENCEPOST_RESOURCE": self.name,
+            "FENCEPOST_LEADER": node,
+            "FENCEPOST_PREVIOUS_LEADER": "" if previous == node else previous,
+        }
 
     def _claimed(self, previous: Fence | None, error: BaseException | None) -> None:
         self.claiming = False

@@ -12,6 +12,7 @@ from typing import Any, ClassVar, NamedTuple
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger import Ledger
 from .settings import BOOL, DURATION, PAUSE, choice, count, setting, settings_of
 
@@ -49,6 +50,12 @@ class ResourceSettings(ABC):
         DURATION,
         "how long a required resource may be unavailable before the leader hands over",
         default=30 * SECOND,
+    )
+    before_activation: ActivationCommand | None = setting(  # noqa: RUF009 - a field specifier
+        "before_activation",
+        ACTIVATION_COMMAND,
+        "a program that must succeed, within activation_timeout, before a new leader uses this resource",
+        default=None,
     )
     max_attempts: int | None = setting(
         "max_attempts",
@@ -136,6 +143,7 @@ class ResourceSettings(ABC):
             "dispatch_horizon_ns": self.dispatch_horizon_ns,
             "schema": "",
             "effects": effects,
+            **({"before_activation": True} if self.before_activation else {}),
             **{name: getattr(self, name) for name in self.compared},
         }
 
