@@ -77,6 +77,9 @@ class LinkOwner(Protocol):
     def link_broke(self, peer: str) -> None:
         """Messages to the peer may have been lost."""
 
+    def dial_refused(self, peer: str) -> None:
+        """Nothing listens at the peer's address."""
+
 
 class DialledConnection(OutgoingConnection):
     """Carries this node's messages, and the peer's if the peer has no link to this node."""
@@ -204,11 +207,16 @@ class PeerLink:
                     self._connected(connection)
                 except (OSError, FencepostError) as error:
                     self._failed(error)
+                    if isinstance(error, ConnectionRefusedError):
+                        self.owner.dial_refused(self.peer)
                 else:
+                    connected_ns = self._now()
                     self._backoff.reset()
                     # Cancelling this task must not cancel the future for other waiters.
                     await asyncio.shield(connection.over)
                     self._hurry.clear()
+                    if self._now() - connected_ns > self.limits.backoff_first_s * 1e9:
+                        continue  # Find out at once whether the peer's process has died.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._backoff.next_s()):
                         await self._hurry.wait()

@@ -283,6 +283,11 @@ class PeerTransport:
         if self._arrived.get(connection.peer) is connection:
             del self._arrived[connection.peer]
 
+    def dial_refused(self, peer: str) -> None:
+        # A firewall can refuse too, but it leaves the peer's own connection open here.
+        if peer not in self._arrived and not self._closing:
+            self.handler.peer_down(peer)
+
     def link_broke(self, peer: str) -> None:
         if not self._closing:
             # Not from within ``send``: the node is in the middle of executing effects there.

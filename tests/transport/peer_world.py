@@ -27,6 +27,7 @@ class Recorder:
     def __init__(self) -> None:
         self.received: list[tuple[str, Message]] = []
         self.unreachable_peers: list[str] = []
+        self.down_peers: list[str] = []
         self.changes = Changes()
 
     def receive(self, source: str, message: Message) -> None:
@@ -35,6 +36,10 @@ class Recorder:
 
     def unreachable(self, peer: str) -> None:
         self.unreachable_peers.append(peer)
+        self.changes.notify()
+
+    def peer_down(self, peer: str) -> None:
+        self.down_peers.append(peer)
         self.changes.notify()
 
     def of(self, source: str) -> list[Message]:
