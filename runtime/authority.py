@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from ..raft.core.errors import ConfigurationError, TlsFailed
+from ..raft.core.principal import PEER
 from ..raft.fsync import fsync
 from ..transport.address import format_address, is_loopback, is_wildcard
-from ..transport.handshake import PEER
 from ..transport.tls.certificate import role_uri, roles_in
 
 try:
@@ -73,6 +73,10 @@ class Authority:
     def files(self, *, keep_trusted: bool = False) -> dict[Path, str]:
         others = _read(self._folder / "ca.crt") if keep_trusted else []
         return self._files("ca", self._key, self._certificate, *others)
+
+    def signed_by_others(self) -> list[str]:
+        paths = sorted(set(self._folder.glob("*.crt")) - {self._folder / "ca.crt"})
+        return [path.stem for path in paths if _read(path)[0].issuer != self._certificate.subject]
 
     def issue(
         self, name: str, roles: Sequence[str], hosts: Sequence[str] = (), days: float = CERTIFICATE_DAYS

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ..raft.core.errors import ConfigurationError
+from ..raft.core.level import SUPPORTED_LEVEL
+from ..raft.core.principal import ADMIN_ROLES, PEER
 from ..resources.common.settings import parse_address
+from ..transport.address import is_wildcard
+from .tls import TlsSettings
 
 CLIENT_PORT_OFFSET = 100
 HTTP_PORT_OFFSET = 200
@@ -25,6 +29,7 @@ def write_cluster(
     tls: bool = False,
     http: bool = False,
     insecure: bool = False,
+    initial_level: int = SUPPORTED_LEVEL,
 ) -> list[Path]:
     """Write one file per node, the client file and any certificates; ``addresses`` are peer addresses by node id.
 
@@ -33,16 +38,25 @@ def write_cluster(
     files = {}
     for node, peer in addresses.items():
         web = client_address(peer, HTTP_PORT_OFFSET) if http else ""
-        own = node_tables(cluster_id, node, peer, client_address(peer), addresses, http=web, insecure=insecure)
+        own = node_tables(
+            cluster_id,
+            node,
+            peer,
+            client_address(peer),
+            addresses,
+            http=web,
+            insecure=insecure,
+            initial_level=initial_level,
+        )
         files[out / f"{node}.toml"] = own + (tls_table(node) if tls else "") + definitions
     files[out / "fencepost.toml"] = _client_file(cluster_id, addresses) + (_tls_keys(ADMIN) if tls else "")
     if tls:
         from .authority import Authority
 
         authority = Authority.create(out / TLS_FOLDER)
-        files |= authority.files() | authority.issue(ADMIN, ("read", "submit", "operate"))
+        files |= authority.files() | authority.issue(ADMIN, ADMIN_ROLES)
         for node, peer in addresses.items():
-            files |= authority.issue(node, ["peer"], [host_of(peer)])
+            files |= authority.issue(node, [PEER], [host_of(peer)])
     write_new(out, files)
     return list(files)
 
@@ -59,6 +73,27 @@ def client_address(peer: str, offset: int = CLIENT_PORT_OFFSET) -> str:
 
 def tls_table(node: str, **keys: object) -> str:
     return "\n[tls]\n" + _tls_keys(node, **keys)
+
+
+def tls_like(
+    example: TlsSettings, node: str, addresses: Sequence[str], out: Path
+) -> tuple[str, dict[Path, str], list[str]]:
+    """For a new node whose file goes into ``out``: its ``[tls]`` table, and its certificate files or, without the
+    authority's key at hand, the command that makes them."""
+    if not example.enabled:
+        return "", {}, []
+    folder = Path(example.ca).parent
+    paths = {"ca": Path(example.ca), "cert": folder / f"{node}.crt", "key": folder / f"{node}.key"}
+    keys = {key: str(path) if path.is_absolute() else os.path.relpath(path, out) for key, path in paths.items()}
+    table = tls_table(node, **keys, min_version=example.min_version, allow_plain=example.allow_plain)
+    hosts = list(dict.fromkeys(host_of(each) for each in addresses if not is_wildcard(each)))
+    if paths["cert"].exists():
+        return table, {}, []
+    if not os.access(folder / "ca.key", os.R_OK):
+        return table, {}, [f"fencepost cert issue {node} --role peer --host {' --host '.join(hosts)}"]
+    from .authority import Authority
+
+    return table, Authority.open(folder).issue(node, [PEER], hosts), []
 
 
 def _tls_keys(name: str, **keys: object) -> str:
@@ -84,6 +119,7 @@ def node_tables(
     *,
     join: bool = False,
     incarnation: int = 1,
+    initial_level: int = 1,
     http: str = "",
     insecure: bool = False,
 ) -> str:
@@ -92,6 +128,8 @@ def node_tables(
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if incarnation > 1:
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
+    if initial_level > 1:
+        waits += f"initial_level = {initial_level}\n"
     more = (f"http = {_text(http)}\n" if http else "") + ("insecure = true\n" if insecure else "")
     return (
         f"[cluster]\nid = {_text(cluster)}\n{waits}\n"

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
-from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid, TlsFailed
+from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
+from ..raft.core.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from .address import dialable
 from .codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
@@ -37,6 +38,18 @@ _PROPOSE = int(FrameType.PROPOSE)
 _CALL = int(FrameType.CALL)
 
 
+class Gate(Protocol):
+    """What the client port needs of :class:`fencepost.raft.node.access.gate.Gate`."""
+
+    def authenticate(
+        self, certificate: Certificate | None, token: str, on_behalf_of: Certificate | None
+    ) -> Principal: ...
+
+    def handler(self, principal: Principal, remote: str) -> RequestHandler: ...
+
+    def watch(self, principal: Principal, revoked: Callable[[], None]) -> Callable[[], object]: ...
+
+
 class ClientConnection(AcceptedConnection):
     """One client, as the node sees it (:class:`fencepost.raft.ports.Connection`)."""
 
@@ -44,7 +57,7 @@ class ClientConnection(AcceptedConnection):
         super().__init__(listener)
         self._listener = listener
         self._handler = listener.handler
-        self.token = ""
+        self._unwatch: Callable[[], object] = lambda: None
         self._unanswered = 0
         self._unsent: deque[list[Answer]] = deque()
         """Not encoded until the client has room. Bounded, because no requests are read meanwhile."""
@@ -84,12 +97,16 @@ class ClientConnection(AcceptedConnection):
             self.received(frame_type, others)
 
     def _check(self, hello: Hello) -> None:
-        self.token = hello.token
-        if hello.on_behalf_of is not None:
-            if self._listener.tls is None:
-                raise TlsFailed("forwarding a certificate's requests needs TLS")
-            self._listener.tls.check_node(self.certificate, "")
-            self.certificate = hello.on_behalf_of
+        """Authenticates first, because the other checks name the cluster in their errors."""
+        gate, tls = self._listener.gate, self._listener.tls
+        caller = ANONYMOUS if gate is None else gate.authenticate(self.certificate, hello.token, hello.on_behalf_of)
+        if caller == ANONYMOUS and tls is not None and not tls.allow_plain:
+            raise Unauthenticated(
+                "a client certificate or a token is required", next_step="add --cert and --key, or --token-file"
+            )
+        if gate is not None:
+            self._handler = gate.handler(caller, self.remote_address())
+            self._unwatch = gate.watch(caller, lambda: self.finish("its credential was revoked"))
         check_client_hello(self._listener.node, hello)
 
     def _greet(self, hello: Hello) -> None:
@@ -136,6 +153,7 @@ class ClientConnection(AcceptedConnection):
     def ended(self) -> None:
         super().ended()
         self._unsent.clear()
+        self._unwatch()
         if self.known:
             self._handler.closed(self)
 
@@ -213,7 +231,7 @@ def _sendable(message: str) -> str:
 
 
 class ClientListener(Port):
-    """Accepts clients on ``listen`` and passes their requests to ``handler``."""
+    """Accepts clients on ``listen`` and passes their requests to ``handler``, or through ``gate`` if given."""
 
     def __init__(
         self,
@@ -229,7 +247,9 @@ class ClientListener(Port):
         silent_sweeps: int = SILENT_SWEEPS,
         log: Any = None,
         tls: NodeTls | None = None,
+        gate: Gate | None = None,
     ) -> None:
+        self.gate = gate
         self.handler = handler
         self.node = node
         self.unanswered_max = unanswered_max

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 from ..raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed
+from ..raft.core.principal import Certificate
 from .acceptor import Acceptor
 from .address import Resolver
 from .codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 from .connection import FramedConnection
-from .tls.certificate import Certificate
 from .tls.layer import HANDSHAKE_RECORD
 from .tls.node import NodeTls
 from .tls.server import ServerLayer
@@ -46,13 +46,12 @@ class AcceptedConnection(FramedConnection):
         return self._host, 0 if self._layer is None else self._layer.stage
 
     def data_received(self, data: bytes) -> None:
-        if not self.known:
+        # In small parts, so that a stranger's burst of frames is not decoded beyond the first.
+        while not self.known and data and not self.closed:
             if not self.in_mid_frame and data[0] == HANDSHAKE_RECORD:
                 self.write(encode_refuse(TlsFailed("this port does not use TLS")))
-            # In small parts, so that a stranger's burst of frames is not decoded beyond the first.
-            while data and not (self.known or self.closed):
-                super().data_received(data[:1024])
-                data = data[1024:]
+            super().data_received(data[:1024])
+            data = data[1024:]
         if data:
             super().data_received(data)
 

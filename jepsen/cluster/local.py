@@ -26,6 +26,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from ...raft.core.errors import CheckFailed, ConfigurationError, FencepostError
+from ...raft.core.level import SUPPORTED_LEVEL
 from ...runtime.cluster_files import (
     ADMIN,
     CLIENT_PORT_OFFSET,
@@ -154,6 +155,7 @@ class LocalCluster:
         commands: Mapping[str, Sequence[str]] | None = None,
         environment: Mapping[str, str] | None = None,
         tls: bool = False,
+        initial_level: int = SUPPORTED_LEVEL,
     ) -> None:
         self.folder = folder
         self.nodes = tuple(nodes)
@@ -169,7 +171,14 @@ class LocalCluster:
         # What configures this process must not configure the nodes; and they run the same source.
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("FENCEPOST_")}
         self.environment = {**inherited, "PYTHONPATH": _source(), **(environment or {})}
-        write_cluster(folder, self.peers, cluster_id=self.cluster_id, definitions="\n" + definitions, tls=tls)
+        write_cluster(
+            folder,
+            self.peers,
+            cluster_id=self.cluster_id,
+            definitions="\n" + definitions,
+            tls=tls,
+            initial_level=initial_level,
+        )
         self.credentials = self.credentials_of(ADMIN) if tls else None
         self._questions = Client(
             list(self.endpoints.values()), timeout_s=QUESTION_TIMEOUT_S, credentials=self.credentials

@@ -11,7 +11,7 @@ from ...raft.core.errors import ConfigurationError, FencepostError, NoEndpoint, 
 from .engine import Engine
 from .link import Endpoint, LinkLost
 from .requests import closed_error, no_endpoint
-from .search import PROBE_PAUSE_S
+from .search import PROBE, PROBE_PAUSE_S
 
 
 class _NoReply(Exception):
@@ -121,10 +121,10 @@ async def call_each(
     deadline = now() + timeout_s
     listed = [endpoint for endpoint in engine.endpoints if endpoint.listed]
 
-    async def ask(endpoints: list[Endpoint], name: str, within_s: float) -> dict[Endpoint, Any]:
+    async def ask(endpoints: list[Endpoint], name: str, asked: dict[str, Any], within_s: float) -> dict[Endpoint, Any]:
         async def one(endpoint: Endpoint) -> Any:
             try:
-                return await Call(engine, name, parameters, within_s).to_one(endpoint.address)
+                return await Call(engine, name, asked, within_s).to_one(endpoint.address)
             except FencepostError as error:
                 return error
 
@@ -134,12 +134,12 @@ async def call_each(
         if not discover:
             return {}
         # Half the time, so that a listed node that hangs leaves some for the others.
-        for endpoint, status in (await ask(listed, "status", timeout_s / 2)).items():
+        for endpoint, status in (await ask(listed, "status", PROBE, timeout_s / 2)).items():
             if isinstance(status, dict) and endpoint.link is not None:
                 engine.search.heard(endpoint.link, status)
-        return await ask([each for each in engine.endpoints if not each.listed], method, deadline - now())
+        return await ask([each for each in engine.endpoints if not each.listed], method, parameters, deadline - now())
 
-    answers, others = await asyncio.gather(ask(listed, method, timeout_s), ask_unlisted())
+    answers, others = await asyncio.gather(ask(listed, method, parameters, timeout_s), ask_unlisted())
     answered = {endpoint.node_id for endpoint, body in answers.items() if not isinstance(body, FencepostError)}
     for endpoint, body in others.items():
         if not isinstance(body, FencepostError) and endpoint.node_id not in answered:

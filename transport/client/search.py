@@ -33,6 +33,9 @@ FULL_PAUSE_S = 0.5
 MEMBERS_REFRESH_S = 10
 """How often a client that is submitting asks the leader who the members are."""
 
+PROBE = {"probe": True}
+"""With these parameters, ``status`` names the leader even to a client without the right to read."""
+
 _S = 1_000_000_000
 
 
@@ -250,7 +253,7 @@ class LeaderSearch:
         if endpoint.link is None:
             self.connect(endpoint)
         else:
-            self._owner.call_on(endpoint.link, "status", {}).add_done_callback(partial(self._probed, endpoint.link))
+            self._owner.call_on(endpoint.link, "status", PROBE).add_done_callback(partial(self._probed, endpoint.link))
 
     def _probed(self, link: ClientLink, future: asyncio.Future[Any]) -> None:
         widen = self._probing.pop(link.endpoint, False)

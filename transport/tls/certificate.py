@@ -4,27 +4,19 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import quote, unquote
 
+from ...raft.core.principal import Certificate
+
 _ROLE = "fencepost:role:"
-
-
-class Certificate(NamedTuple):
-    name: str
-    """For a node, its id."""
-    roles: tuple[str, ...]
-    serial: str
-    """Upper-case hexadecimal, as OpenSSL prints it."""
-    expires_s: int
-    """Unix time."""
 
 
 def certificate_of(decoded: Mapping[str, Any]) -> Certificate:
     """Convert the result of ``getpeercert``."""
     names = [value for part in decoded.get("subject", ()) for key, value in part if key == "commonName"]
     roles = roles_in(value for kind, value in decoded.get("subjectAltName", ()) if kind == "URI")
-    return Certificate(", ".join(names), roles, decoded["serialNumber"], ssl.cert_time_to_seconds(decoded["notAfter"]))
+    return Certificate(", ".join(names), decoded["serialNumber"], roles, ssl.cert_time_to_seconds(decoded["notAfter"]))
 
 
 def role_uri(role: str) -> str:

@@ -9,9 +9,9 @@ from pathlib import Path
 from msgspec import structs
 
 from ...raft.core.errors import TlsFailed
+from ...raft.core.principal import Certificate
 from ..address import is_loopback
 from ..codec import Hello
-from .certificate import Certificate
 from .contexts import Files
 from .layer import ClientLayer
 from .node import NodeTls

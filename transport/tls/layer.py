@@ -13,9 +13,10 @@ from contextlib import suppress
 from typing import Any, cast
 
 from ...raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed, TransportError
+from ...raft.core.principal import Certificate
 from ..codec import FrameType, decode_body, error_of
 from ..framing import FrameDecoder
-from .certificate import Certificate, certificate_of
+from .certificate import certificate_of
 from .contexts import explain
 
 ALERT_RECORD, HANDSHAKE_RECORD = 21, 22

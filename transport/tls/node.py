@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from ...raft.core.errors import TlsFailed, TransportError
+from ...raft.core.principal import PEER, Certificate
 from ...raft.logs import get_logger
-from ..handshake import PEER
-from .certificate import Certificate, certificate_of
+from .certificate import certificate_of
 from .contexts import Files, authorities_in, explain
 from .layer import ClientLayer, TlsLayer
 
