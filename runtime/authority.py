@@ -161,13 +161,13 @@ def _describe(certificate: x509.Certificate) -> dict[str, Any]:
     def common_name(name: x509.Name) -> str:
         return ", ".join(str(each.value) for each in name.get_attributes_for_oid(NameOID.COMMON_NAME))
 
-    names = x509.SubjectAlternativeName([])
+    names: list[x509.GeneralName] = []
     with suppress(x509.ExtensionNotFound):
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names += certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     serial = f"{certificate.serial_number:X}"
     return {
         "name": common_name(certificate.subject),
-        "roles": list(roles_in(names.get_values_for_type(x509.UniformResourceIdentifier))),
+        "roles": list(roles_in(each.value for each in names if isinstance(each, x509.UniformResourceIdentifier))),
         "hosts": [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)],
         "serial": "0" * (len(serial) % 2) + serial,
         "issuer": common_name(certificate.issuer),
