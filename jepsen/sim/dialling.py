@@ -185,12 +185,19 @@ class Dialling:
         receiver = self._network.running.get(link.to)
         back = self._network.link(link.to, link.source)
         if receiver is None or link.blocked or back.blocked:
+            if not link.blocked and not back.blocked:
+                sender.loop.call_soon(self._refused, sender, back)
             self._redial(link)
             return
         self._outside.call_after_ns(self._network.settings.connect_timeout_ns, self._timed_out, link, link.attempt)
         link.dialling = True
         hello = sender.hello_to(link.to)
         receiver.loop.call_after_ns(self.latency_ns(), self._greet, link, link.attempt, receiver, hello)
+
+    @staticmethod
+    def _refused(sender: SimTransport, back: Link) -> None:
+        if not back.up:
+            sender.handler.peer_down(back.source)
 
     def _timed_out(self, link: Link, attempt: int) -> None:
         if attempt == link.attempt and not link.up and link.dialled_by is not None:
