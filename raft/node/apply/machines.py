@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
+from ...coordination.machine import CoordinationMachine
 from ...core.entry import Entry, EntryKind
 from ...core.errors import UnknownEntry
 from ...ports import Machine
@@ -67,8 +68,10 @@ class Applier:
     def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
         """``point_entries``: digests of the state are taken at the multiples of this index."""
         self.cluster = ClusterMachine()
+        self.coordination = CoordinationMachine()
         # The cluster's state comes first in a snapshot, so that a reader learns the level before anything else.
         self._all: dict[int, Machine] = {int(EntryKind.CLUSTER): self.cluster}
+        self._all[int(EntryKind.COORDINATION)] = self.coordination
         self._all |= {int(kind): machines[kind] for kind in sorted(machines)}
         self._activate()
         self.last_applied = 0
