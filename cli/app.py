@@ -75,6 +75,7 @@ class Session:
         return Client(
             self.settings.endpoints,
             cluster_id=self.settings.cluster_id,
+            credentials=self.settings.credentials(),
             timeout_s=self.settings.timeout_s(timeout_s),
         )
 
@@ -127,6 +128,11 @@ def _global_options() -> list[click.Option]:
     return [
         option("--endpoints", metavar="HOST:PORT,…", help="Client addresses of the nodes."),
         option("--context", metavar="NAME|FILE", help="A context of the client file, or a client file."),
+        option("--ca", metavar="FILE", help="The cluster's authority; turns on TLS."),
+        option("--cert", metavar="FILE", help="The client's certificate."),
+        option("--key", metavar="FILE", help="Its private key."),
+        option("--token-file", metavar="FILE", help="An access token; or set FENCEPOST_ACCESS_TOKEN."),
+        option("--insecure", is_flag=True, help="Accept plain connections beyond loopback, even for a token."),
         option("--timeout", metavar="DURATION", help='How long the command may take, such as "30s".'),
         option("-o", "--output", metavar="|".join(FORMATS), help="Format of the result."),
         option("--time", metavar="relative|iso", help="How times are shown."),

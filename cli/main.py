@@ -61,6 +61,18 @@ token = FencepostGroup(
     },
 )
 
+cert = FencepostGroup(
+    "cert",
+    help="Manage certificates.",
+    examples=("fencepost cert show", "fencepost cert renew admin"),
+    lazy={
+        "issue": ".commands.cert:issue",
+        "renew": ".commands.cert:renew",
+        "show": ".commands.cert:show",
+        "revoke": ".commands.credentials:revoke_certificate",
+    },
+)
+
 node = FencepostGroup(
     "node",
     help="Run one node, or check its configuration.",
@@ -165,6 +177,7 @@ debug = FencepostGroup(
         "cluster": cluster,
         "node": node,
         "member": member,
+        "cert": cert,
         "token": token,
         "status": ".commands.status:status",
         "submit": ".commands.submit:submit",

@@ -264,6 +264,7 @@ class AssembledNode:
             waiting_reason=effects.waiting_reason,
             leader_address=address,
             addresses=self._addresses,
+            tls=self.tls_status,
             disk=self.disk_status,
             happened=self.events.since,
         )
@@ -297,6 +298,9 @@ class AssembledNode:
     def _links(self) -> dict[str, dict[str, Any]]:
         shown = ("connected", "client_address", "dropped", "queued_bytes", "last_error")
         return {peer: {name: getattr(link, name) for name in shown} for peer, link in self.transport.links().items()}
+
+    def tls_status(self) -> dict[str, Any]:
+        return {}
 
     def disk_status(self) -> dict[str, Any]:
         status = self.log_store.status()

@@ -19,6 +19,7 @@ from ..raft.effects.policy import RetryPolicy
 from ..raft.node.command_log import Lines
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
+from .tls import TlsSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +54,7 @@ class NodeSection:
     http: str = setting(
         "http", ADDRESS, "host:port for /livez, /readyz, /leader and /metrics; disabled if unset", default=""
     )
+    insecure: bool = setting("insecure", BOOL, "accept plain connections beyond loopback as safe", default=False)
     log_level: str = setting(
         "log_level", choice("debug", "info", "warning", "error"), "minimum level logged to stderr", default="info"
     )
@@ -183,6 +185,7 @@ class NodeConfiguration:
     snapshots: SnapshotsConfiguration = field(default_factory=SnapshotsConfiguration)
     limits: LimitsConfiguration = field(default_factory=LimitsConfiguration)
     outbox: OutboxConfiguration = field(default_factory=OutboxConfiguration)
+    tls: TlsSettings = field(default_factory=TlsSettings)
     resources: Mapping[str, ResourceSettings] = field(default_factory=dict)
     source: Path = Path()
     """The file it was read from."""
@@ -198,6 +201,7 @@ class NodeConfiguration:
 SECTIONS: dict[str, type] = {
     "cluster": ClusterConfiguration,
     "node": NodeSection,
+    "tls": TlsSettings,
     "raft": RaftConfiguration,
     "storage": StorageConfiguration,
     "snapshots": SnapshotsConfiguration,

@@ -115,6 +115,8 @@ def _read(
             f"{format_duration(outbox.retention_ns)} is less than 10m: forgetting an id from a fast clock that soon "
             "would cause new ids from other clients to be refused",
         )
+    if sections["tls"] is not None and (problem := sections["tls"].problem()):
+        document.problem(["tls"], problem)
     peers = _read_peers(document, sections["node"])
     if sections["raft"] is not None:
         _check_timing(document, sections["raft"])

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from ..raft.core.options import SECOND, Options
+from ..raft.core.principal import Certificate
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.logs import get_logger
 from ..raft.node.apply.plain_log import PlainLog
@@ -19,13 +20,16 @@ from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
 from ..storage.identity import DataDirectory
 from ..transport.address import dialable
+from ..transport.client.api import Client
 from ..transport.handshake import LocalNode
 from ..transport.listener import ClientListener
 from ..transport.peers import PeerTransport
+from ..transport.tls.credentials import NodeCredentials
 from .assembly import AssembledNode, Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
 from .definitions import make_resources
 from .parts import Parts
+from .tls import load_tls, plain_warnings, tls_status
 
 _LOG = get_logger("fencepost")
 
@@ -46,6 +50,7 @@ class ComposedNode(AssembledNode):
     ) -> None:
         self.configuration = configuration
         self._closed_resources: set[str] = set()
+        self.tls = load_tls(configuration)
         parts = parts or Parts()
         event_loop = asyncio.get_running_loop()
         directory = DataDirectory.open(
@@ -69,6 +74,9 @@ class ComposedNode(AssembledNode):
         )
         try:
             super().__init__(ports, _settings(configuration, parts))
+            if self.tls is not None:
+                self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
+                self.gate.on_change = self.tls.recheck
             self.gateway = None
             if configuration.node.http:
                 from .http.view import make_gateway  # Only a node with an HTTP address loads the metrics library.
@@ -80,6 +88,8 @@ class ComposedNode(AssembledNode):
                 self.identity,
                 connections_max=configuration.limits.client_connections,
                 unread_bytes_max=configuration.limits.client_buffer_bytes,
+                tls=self.tls,
+                gate=self.gate,
             )
         except BaseException:
             directory.close()
@@ -95,9 +105,23 @@ class ComposedNode(AssembledNode):
             remember_instance=self.directory.remember_instance,
             clock=self.clock,
             on_failure=loop.fail,
+            tls=self.tls,
         )
 
+    def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
+        """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
+        node = self.configuration.node
+        credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of, insecure=node.insecure)
+        return Client([node.client], cluster_id=self.configuration.cluster.id, credentials=credentials)
+
+    def tls_status(self) -> dict[str, Any]:
+        return tls_status(self.configuration, self.tls)
+
     async def start(self) -> None:
+        for warning in plain_warnings(self.configuration):
+            _LOG.warning(warning)
+        if self.tls is not None:
+            self.tls.start()
         await self.transport.start()
         await self._listener.start()
         if self.gateway is not None:
@@ -123,6 +147,7 @@ class ComposedNode(AssembledNode):
             *(() if self.gateway is None else (self.gateway.close,)),
             self._listener.close,
             self.transport.close,
+            *(() if self.tls is None else (self.tls.close,)),
             self.runtime.close,
             self.export.close,
             self.snapshots.close,

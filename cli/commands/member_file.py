@@ -13,14 +13,14 @@ import click
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.common.settings import parse_address, read_file_text
-from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, write_new
+from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, tls_like, write_new
 from ...runtime.config import NodeConfiguration
 from ...runtime.config_file import load
 from ...transport.address import dialable
 from ..app import PATH, Session, UsageProblem, subcommand
 from .member import check_new_node, members_of
 
-OWN_TABLES = frozenset({"cluster", "node", "peers"})
+OWN_TABLES = frozenset({"cluster", "node", "peers", "tls"})
 """The tables that differ between nodes. The rest is copied verbatim, with comments."""
 
 _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
@@ -63,16 +63,28 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
     if address == clients:
         raise UsageProblem(f"{address} cannot serve both peers and clients; nothing was written")
     reached = {each: at for each, at in peers.items() if at}
-    own = node_tables(example.cluster.id, node, address, clients, reached, join=True, incarnation=incarnation)
-    text = own + shared_tables(example.source)
-    write_new(out.parent, {out: text})
+    own = node_tables(
+        example.cluster.id,
+        node,
+        address,
+        clients,
+        reached,
+        join=True,
+        incarnation=incarnation,
+        insecure=example.node.insecure,
+    )
+    tls, certificates, issue = tls_like(example.tls, node, (address, clients), out.parent)
+    write_new(out.parent, {out: own + tls + shared_tables(example.source), **certificates})
     for member in sorted(peers.keys() - reached.keys()):
         session.render.warning(f"no address of {member} is known, so {node} waits for it to connect; add it to [peers]")
     for warning in _moved(example, out):
         session.render.warning(warning)
     start = f"fencepost node start --config {shlex.quote(str(out))}"
-    body = {"node": node, "file": str(out), "next": [start, f"fencepost member add {node} {address}"]}
-    lines = [f"wrote {out}. Start the node, then add it:", *(f"  {line}" for line in body["next"])]
+    body = {"node": node, "file": str(out), "next": [*issue, start, f"fencepost member add {node} {address}"]}
+    lines = [
+        f"wrote {', '.join(map(str, [out, *certificates]))}. Start the node, then add it:",
+        *(f"  {line}" for line in body["next"]),
+    ]
     session.render.show_text("MemberConfig", body, lines)
 
 

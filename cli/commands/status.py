@@ -8,14 +8,14 @@ from typing import Any
 
 import click
 
-from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
+from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
 from ...resources.common.settings import format_duration
 from ...transport.client.api import Client
 from ..app import Session, subcommand
 from ..output import Column, Renderer, retention_text
 from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
 from .parameters import interval_option
-from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings
+from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings, tls_lines
 from .upgrade import level_lines
 
 STATUS_TIMEOUT_S = 2.0
@@ -73,6 +73,7 @@ def show(render: Renderer, body: Mapping[str, Any]) -> None:
         retention = retention_text(outbox["retention_ns"], outbox["retention_count"])
         footer.append(f"commands: {kept}; retention {retention}")
     footer += level_lines(body)
+    footer += tls_lines(body["nodes"], render)
     footer += blocked_lane_lines(body["blocked_lanes"])
     render.show("Status", body, _COLUMNS, rows="nodes", footer=footer)
     for warning in body["warnings"]:
@@ -109,7 +110,7 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
             "endpoint": endpoint, "reachable": False, "node": None, "role": None, "part": None, "term": None,
             "leader": None, "commit": None, "applied": None, "snapshot_index": None, "activation": {},
             "pending": None, "error": _failure(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
-            "state_digest": None, "outbox": {},
+            "state_digest": None, "outbox": {}, "tls": {},
         }  # fmt: skip
     resources = answer.get("resources") or {}
     errors = [f"{name}: {each['last_error']}" for name, each in resources.items() if each.get("last_error")]
@@ -141,6 +142,7 @@ def _row(endpoint: str, answer: Any, members: Mapping[str, Any]) -> dict[str, An
         "disk": answer.get("disk") or {},
         "state_digest": answer.get("state_digest"),
         "outbox": answer.get("outbox") or {},
+        "tls": answer.get("tls") or {},
         "uptime_s": answer.get("uptime_s"),
         "pid": answer.get("pid"),
         "version": answer.get("version"),
@@ -245,6 +247,7 @@ def _warnings(bodies: Sequence[Mapping[str, Any]]) -> list[str]:
         if len(groups) > 1:
             found.append(f"{what}: " + "; ".join(f"{', '.join(nodes)} {value}" for value, nodes in groups.items()))
     for body in bodies:
+        found += [f"{body['node_id']}: {warning}" for warning in body.get("tls", {}).get("warnings", ())]
         disk = body.get("disk") or {}
         if disk.get("low"):
             reserve = "" if disk.get("reserve_held") else ", and the reserve is used up"
@@ -257,10 +260,15 @@ def _timing_text(timing: Mapping[str, int]) -> str:
     return f"{format_duration(election)} with heartbeats of {format_duration(heartbeat)}"
 
 
+def _is_refusal(answer: Any) -> bool:
+    """The node is running, but is full or rejects the client's credentials."""
+    return isinstance(answer, Busy) or (isinstance(answer, FencepostError) and answer.exit_code == TlsFailed.exit_code)
+
+
 def require_answer(answers: Mapping[str, Any]) -> None:
-    """Raise Busy or NoEndpoint if every answer is an error."""
+    """Raise a refusal or NoEndpoint if every answer is an error."""
     if all(isinstance(answer, FencepostError) for answer in answers.values()):
-        raise next((answer for answer in answers.values() if isinstance(answer, Busy)), None) or NoEndpoint(
+        raise next(filter(_is_refusal, answers.values()), None) or NoEndpoint(
             "no node could be reached; nothing was sent",
             tried=_tried(answers),
             next_step="check --endpoints, and that the nodes run",
@@ -271,8 +279,8 @@ def require_leader(answers: Mapping[str, Any]) -> dict[str, Any]:
     """The summary of the answers. Raises NoEndpoint or NoLeader."""
     require_answer(answers)
     body = summarise(answers)
-    if body["leader"] and isinstance(refusal := answers.get(body["leader"]["address"]), Busy):
-        raise refusal
+    if body["leader"] and _is_refusal(answers.get(address := body["leader"]["address"])):
+        raise answers[address]
     if body["leader"] is None or body["leader"]["gone"]:
         raise NoLeader(
             "no leader, and nothing can be committed until there is one",

@@ -5,10 +5,11 @@ Older nodes do not send these fields.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ...raft.values import suggested
+from ..output import Renderer
 
 _REASONS = {
     "in-doubt": "is in doubt",
@@ -50,6 +51,16 @@ def _next_step(lane: Mapping[str, Any]) -> str:
     if lane["reason"] == "unknown-effect":
         return f"define the effect, or run:  {suggested('command cancel', lane['id'])}"
     return ""
+
+
+def tls_lines(rows: Sequence[Mapping[str, Any]], render: Renderer) -> Iterator[str]:
+    reached = {row["node"]: row["tls"] for row in rows if row["reachable"]}
+    if expiries := [(tls["expires_s"], node) for node, tls in reached.items() if "expires_s" in tls]:
+        expires_s, first = min(expiries)
+        lax = ", ".join(node for node, tls in reached.items() if tls.get("mode") != "required")
+        plain = sum(tls.get("plain_connections", 0) for tls in reached.values())
+        mode = f"not required by {lax}; plain connections to nodes with TLS: {plain}" if lax else "required"
+        yield f"TLS: {mode}; next certificate expiry: {first}, {render.time(expires_s * 10**9)}"
 
 
 def guarantee_warnings(status: Mapping[str, Any]) -> Iterator[str]:

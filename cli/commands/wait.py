@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import click
 
-from ...raft.core.errors import CheckFailed, FencepostError, NotFound
+from ...raft.core.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...resources.common.settings import did_you_mean
 from ...transport.client.api import Client
@@ -59,6 +59,8 @@ async def wait(session: Session, condition: str) -> None:
                 except NotFound as missing:
                     found, error = missing.message, None
                 except FencepostError as failed:
+                    if failed.exit_code == TlsFailed.exit_code:  # Waiting does not fix credentials.
+                        raise
                     error = failed
                 await asyncio.sleep(POLL_S)
     except TimeoutError:

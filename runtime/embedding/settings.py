@@ -22,6 +22,7 @@ from ..config import (
     StorageConfiguration,
 )
 from ..config_file import load
+from ..tls import TlsSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +44,9 @@ class NodeSettings:
     """The ``peer`` address of every other node, by node id."""
     join: bool = False
     """Wait to be added to an existing cluster with ``fencepost member add``."""
+    tls: TlsSettings = field(default_factory=TlsSettings)
+    insecure: bool = False
+    """Accept plain connections beyond loopback as safe."""
     heartbeat_s: float = 0.1
     election_timeout_s: float = 1.0
     snapshot_entries: int = 100_000
@@ -73,10 +77,12 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             peer=settings.peer,
             client=settings.client,
             http=settings.http,
+            insecure=settings.insecure,
             # Keep per-command lines out of the application's log.
             log_commands=Lines.NONE.value,
         ),
         peers=dict(sorted(settings.peers.items())),
+        tls=settings.tls,
         raft=RaftConfiguration(
             heartbeat_ns=int(settings.heartbeat_s * SECOND),
             election_timeout_ns=int(settings.election_timeout_s * SECOND),
@@ -97,5 +103,7 @@ def _check(settings: NodeSettings) -> None:
         parse_address(address)
     if settings.retention_s < 0 or settings.retention_count < 0:
         raise ValueError("retention_s and retention_count must be 0 or more")
+    if problem := settings.tls.problem():
+        raise ValueError(problem)
     if settings.node_id in settings.peers:
         raise ValueError(f"peers names {settings.node_id!r}, which is this node; list only the others")

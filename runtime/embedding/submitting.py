@@ -27,7 +27,7 @@ from ...raft.logs import get_logger
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
-from ...transport.client.api import Client, id_text
+from ...transport.client.api import id_text
 from ..node import ComposedNode
 from .codec import Codec
 from .connection import LocalConnection
@@ -59,9 +59,7 @@ class Submissions:
         self._timeout_s = timeout_s
         self._tasks: set[asyncio.Task[Answer]] = set()
         self._ended: FencepostError | None = None
-        # The local address is enough: the node redirects to the leader.
-        configuration = composed.configuration
-        self._client = Client([configuration.node.client], cluster_id=configuration.cluster.id)
+        self._client = composed.client()
 
     async def end(self, error: FencepostError) -> None:
         """Fail pending and future requests with ``error``. Stop the node first, so that it reports known outcomes."""

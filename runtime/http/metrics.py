@@ -96,6 +96,11 @@ def _peers(out: _Scrape, node: AssembledNode) -> None:
     behind = out.gauge("peer_behind_entries", "Entries that a follower lacks, according to its leader.")
     for peer, progress in node.raft.progress.items():
         behind.add(node.raft.log.last_index - progress.match_index, peer=peer)
+    tls = node.tls_status()
+    expiry = out.gauge("certificate_expiry_timestamp_seconds", "When the node's certificate or an authority expires.")
+    if "expires_s" in tls:
+        expiry.add(tls["expires_s"], certificate="node")
+        expiry.add(tls["authority_expires_s"], certificate="authority")
     clocks = node.loop.cluster_time.status()
     skew = out.gauge("clock_skew_seconds", "How far a node's clock is ahead of the majority's.")
     for peer, seconds in clocks["skew_s"].items():

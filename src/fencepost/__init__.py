@@ -89,8 +89,10 @@ if TYPE_CHECKING:
     from .runtime.embedding.outbox import Outbox
     from .runtime.embedding.settings import NodeSettings
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
+    from .runtime.tls import TlsSettings
     from .transport.client.api import Client
     from .transport.client.sync import SyncClient
+    from .transport.tls.credentials import Credentials
 
     class Command(_codec.Command):
         """What a client submits. Clients convert a UUID id to a string, and a dict, list or dataclass to JSON."""
@@ -127,6 +129,7 @@ __all__ = [
     "CommandInvalid",
     "Committed",
     "ConfigurationError",
+    "Credentials",
     "DuplicateGeneration",
     "Effect",
     "EffectContext",
@@ -173,6 +176,7 @@ __all__ = [
     "StorageError",
     "SyncClient",
     "TlsFailed",
+    "TlsSettings",
     "TokenMissing",
     "TooLarge",
     "TransferRefused",
@@ -197,6 +201,7 @@ _HOMES = {
     "Codec": "runtime.embedding.codec",
     "Command": "raft.outbox.codec",
     "Committed": "runtime.embedding.values",
+    "Credentials": "transport.tls.credentials",
     "Effect": "runtime.embedding.effects",
     "EffectContext": "raft.handlers",
     "ExactNumber": "raft.values",
@@ -223,6 +228,7 @@ _HOMES = {
     "StateMachine": "runtime.embedding.machine",
     "SyncClient": "transport.client.sync",
     "Unauthenticated": "raft.core.principal",
+    "TlsSettings": "runtime.tls",
     "Wait": "raft.ports",
 }
 """Where a public name lives, if not in ``raft.core.errors``."""

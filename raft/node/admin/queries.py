@@ -41,6 +41,7 @@ class NodeQueries:
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
+    tls: Callable[[], dict[str, Any]] = dict
     disk: Callable[[], dict[str, Any]]
     happened: Callable[[int], list[dict[str, Any]]]
     """This node's local events after the given number."""
@@ -88,6 +89,7 @@ class NodeQueries:
             "first_index": raft.log.first_index,
             "snapshot_index": 0 if raft.snapshot is None else raft.snapshot.last_index,
             "peers": links,
+            "tls": self.tls(),
             "disk": self.disk(),
             "clock": self.loop.cluster_time.status(),
             "resources": resources,
