@@ -22,7 +22,7 @@ class ScopeToken:
     def __str__(self) -> str:
         return f"{self.incarnation}.{self.index}"
 
-    def __lt__(self, other: ScopeToken) -> bool:
+    def __lt__(self, other: object) -> bool:
         if not isinstance(other, ScopeToken) or other.scope != self.scope:
             raise TypeError(f"a token of scope {self.scope!r} cannot be compared with {other!r}")
         return (self.incarnation, self.index) < (other.incarnation, other.index)

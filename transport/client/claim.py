@@ -1,0 +1,98 @@
+"""A client's view of one lease: its terms, and what it may assume at a given time."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import NamedTuple
+
+from ...raft.coordination.protocol import TTL_MAX_S, TTL_MIN_S, checked_name
+from ...raft.core.errors import CommandInvalid, FencepostError
+
+TTL_S = 10.0
+DRIFT = 0.01
+"""The share of the TTL by which the leader's clock may run ahead of the holder's without using up the margin."""
+
+
+class LeaseState(StrEnum):
+    HELD = "held"
+    JEOPARDY = "jeopardy"
+    """Renewals are overdue: start no new work."""
+    LOST = "lost"
+    """Final."""
+
+
+class Terms(NamedTuple):
+    scope: str
+    holder: str
+    ttl_ms: int
+    margin_s: float
+    timeout_s: float | None
+    usable_ns: int
+    """The TTL less the margin. Renewal is due after a third of it, and jeopardy begins after three quarters."""
+
+
+def terms_of(scope: str, ttl_s: float, margin_s: float | None, holder: str, timeout_s: float | None) -> Terms:
+    """Raises :class:`CommandInvalid`."""
+    _check_seconds("ttl_s", ttl_s, TTL_MIN_S, TTL_MAX_S)
+    margin_s = ttl_s / 5 if margin_s is None else margin_s
+    _check_seconds("margin_s", margin_s, ttl_s * 2 * DRIFT, ttl_s / 2)
+    if timeout_s is not None:
+        _check_seconds("timeout_s", timeout_s, 0, float("inf"))
+    scope = checked_name("scope", scope)
+    holder = checked_name("holder", holder or f"{socket.gethostname()}:{os.getpid()}")
+    return Terms(scope, holder, round(ttl_s * 1000), margin_s, timeout_s, int((ttl_s - margin_s) * 1e9))
+
+
+def _check_seconds(name: str, value: object, low: float, high: float) -> None:
+    if not isinstance(value, int | float) or not low <= value <= high:
+        raise CommandInvalid(f"{name} must be between {low:g} and {high:g} seconds, not {value!r}")
+
+
+@dataclass(slots=True, eq=False)
+class Claim:
+    terms: Terms
+    number: int
+    queued: bool = False
+    """The leader has confirmed that the lease exists."""
+    has_news: bool = False
+    token: str = ""
+    checkpoint: bytes = b""
+    renewed_ns: int = 0
+    """When the last confirmed request was sent. The leader counts from some later time."""
+    lost: str = ""
+    """Why it was lost."""
+    refusal: FencepostError | None = None
+    on_lost: Callable[[], None] | None = None
+    _waiting: tuple[asyncio.Future[None], ...] = ()
+
+    @property
+    def deadline_ns(self) -> int:
+        return self.renewed_ns + self.terms.usable_ns
+
+    @property
+    def jeopardy_ns(self) -> int:
+        return self.renewed_ns + self.terms.usable_ns * 3 // 4
+
+    def state(self, now_ns: int) -> LeaseState:
+        """Decided by the clock, because no timer has run yet when a process resumes. Safe on any thread."""
+        if not self.lost and now_ns >= self.deadline_ns:
+            self.lost = f"no renewal was confirmed for {self.terms.usable_ns / 1e9:g} s"
+        if self.lost:
+            return LeaseState.LOST
+        return LeaseState.HELD if now_ns < self.jeopardy_ns else LeaseState.JEOPARDY
+
+    def changed(self) -> asyncio.Future[None]:
+        future = asyncio.get_running_loop().create_future()
+        self._waiting += (future,)
+        return future
+
+    def notify(self) -> None:
+        waiting, self._waiting = self._waiting, ()
+        for future in waiting:
+            if not future.done():
+                future.set_result(None)

@@ -1,0 +1,170 @@
+"""``async with client.lead(scope) as leader``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from ...raft.coordination.protocol import CHECKPOINT_BYTES_MAX
+from ...raft.coordination.token import ScopeToken
+from ...raft.core.errors import CommandInvalid, FencepostError, LeaseLost, NoLeader, Outcome, ScopeHeld
+from ...raft.values import suggested
+from ..backoff import Backoff
+from .claim import DRIFT, Claim, LeaseState, Terms
+from .session import Session
+
+
+class Holding:
+    """What :class:`Leader` and :class:`SyncLeader` share. Readable from any thread."""
+
+    def __init__(self, session: Session, claim: Claim) -> None:
+        self._session = session
+        self._claim = claim
+        self.scope = claim.terms.scope
+        self.margin_s = claim.terms.margin_s
+        self.cluster_id = session.channel.cluster_id
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self.scope!r}, token {self.token}, {self.state}>"
+
+    @property
+    def token(self) -> ScopeToken:
+        """Pass it to a guard with every write: a process can pause between reading ``state`` and writing."""
+        return ScopeToken.parse(self.scope, self._claim.token)
+
+    @property
+    def checkpoint(self) -> bytes:
+        """What this holder or a predecessor saved last. Empty if there is none."""
+        return self._claim.checkpoint
+
+    @property
+    def state(self) -> LeaseState:
+        return self._claim.state(self._session.now_ns())
+
+    @property
+    def remaining_s(self) -> float:
+        """Seconds until the lease is lost, unless it is renewed."""
+        return 0.0 if self._claim.lost else max(self._claim.deadline_ns - self._session.now_ns(), 0) / 1e9
+
+    @property
+    def expires_in_s(self) -> float:
+        """Seconds until a successor may start. After a loss, this is the time left for stopping."""
+        elapsed_s = (self._session.now_ns() - self._claim.renewed_ns) / 1e9
+        return max(self._claim.terms.ttl_ms / 1000 * (1 - DRIFT) - elapsed_s, 0.0)
+
+    def _loss(self) -> LeaseLost:
+        return LeaseLost(
+            f"scope {self.scope!r} with token {self.token} was lost: {self._claim.lost}",
+            next_step=suggested("scope show", self.scope),
+        )
+
+
+class Leader(Holding):
+    """One acquisition of a scope. Await its methods on the event loop that acquired it."""
+
+    _saves = 0
+    _saved = 0
+
+    async def ready(self) -> None:
+        """Call before each piece of work: waits while the lease is in jeopardy. Raises :class:`LeaseLost`."""
+        await asyncio.sleep(0)  # Lets renewals run even if the caller awaits nothing else.
+        while (state := self.state) is LeaseState.JEOPARDY:
+            await self._claim.changed()
+        if state is LeaseState.LOST:
+            raise self._loss()
+
+    async def save(self, checkpoint: bytes) -> None:
+        """Store up to 4 KiB for later holders of the scope. It is kept until ``b""`` is saved.
+
+        After a loss it is tried once, and succeeds if the scope has not passed on yet. Raises :class:`LeaseLost` (it
+        may have been stored), :class:`CommandInvalid` or :class:`TooLarge` (the cluster holds too many checkpoints).
+        """
+        given: object = checkpoint
+        if not isinstance(given, bytes) or len(given) > CHECKPOINT_BYTES_MAX:
+            raise CommandInvalid(f"a checkpoint is a bytes object of at most {CHECKPOINT_BYTES_MAX} bytes")
+        claim, backoff = self._claim, Backoff(self._session.randomness)
+        self._saves = sequence = self._saves + 1
+        while True:
+            try:
+                await self._session.call(
+                    "lease.checkpoint", lease=claim.number, token=claim.token, sequence=sequence, data=checkpoint
+                )
+                break
+            except FencepostError as error:
+                if isinstance(error, LeaseLost):
+                    claim.lost = claim.lost or "its lease has expired"
+                if self.state is LeaseState.LOST:
+                    raise self._loss() from error
+                if error.outcome is Outcome.REFUSED:
+                    raise
+            await asyncio.sleep(backoff.next_s())
+        if sequence > self._saved:
+            self._saved, claim.checkpoint = sequence, checkpoint
+
+
+class Campaign:
+    """Waits for a scope, cancels the body if it is lost, and releases it after the body has ended."""
+
+    def __init__(self, session: Callable[[], Session], terms: Terms, answer_timeout_s: float) -> None:
+        """``answer_timeout_s`` limits a single try (``terms.timeout_s`` of 0)."""
+        self._session = session
+        self._terms = terms
+        self._timeout_s = answer_timeout_s if terms.timeout_s == 0 else terms.timeout_s
+        self._task: asyncio.Task[Any] | None = None
+
+    async def acquire(self) -> Leader:
+        session, terms = self._session(), self._terms
+        claim = session.request(terms)
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                while True:
+                    if not claim.token and not claim.lost:
+                        await claim.changed()
+                    if claim.refusal is not None:
+                        raise claim.refusal
+                    if claim.token and claim.state(session.now_ns()) is not LeaseState.LOST:
+                        return Leader(session, claim)
+                    if terms.timeout_s == 0:
+                        raise self._held()
+                    await session.release(claim)  # It expired before it was used: queue again.
+                    claim = session.request(terms)
+        except BaseException as error:
+            failure = session.failure
+            await session.release(claim)
+            if not isinstance(error, TimeoutError):
+                raise
+            if claim.queued and failure is None:
+                raise self._held() from None
+            if failure is not None and failure.outcome is Outcome.RETRY:
+                raise failure from None
+            raise NoLeader(f"no leader answered within {self._timeout_s:g} s", next_step="fencepost status") from None
+
+    def _held(self) -> ScopeHeld:
+        scope = self._terms.scope
+        return ScopeHeld(f"scope {scope!r} has another holder", next_step=suggested("scope show", scope))
+
+    async def __aenter__(self) -> Leader:
+        if self._task is not None:
+            raise RuntimeError("call lead() once for each async with")
+        task = self._task = asyncio.current_task()
+        assert task is not None
+        self._leader = await self.acquire()
+        self._cancelling, self._cancelled = task.cancelling(), False
+        self._leader._claim.on_lost = self._cancel_body
+        return self._leader
+
+    def _cancel_body(self) -> None:
+        assert self._task is not None
+        if self._task is not asyncio.current_task():  # The body has closed the client itself.
+            self._cancelled = self._task.cancel()
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
+        assert self._task is not None
+        leader = self._leader
+        leader._claim.on_lost = None
+        lost = leader.state is LeaseState.LOST
+        cancelled_by_loss = self._cancelled and self._task.uncancel() <= self._cancelling
+        await leader._session.release(leader._claim)
+        if lost and (kind is None or (kind is asyncio.CancelledError and cancelled_by_loss)):
+            raise leader._loss() from error
