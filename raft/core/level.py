@@ -64,7 +64,11 @@ class KnownLevels:
     def admit(self, peer: str, supported: int, boot: int) -> None:
         """Raises :class:`LevelUnsupported` if the peer is too old for this cluster."""
         self.peers[peer] = PeerLevel(supported, boot)
-        if supported < self.level:
+        self.check(peer)
+
+    def check(self, peer: str) -> None:
+        """The same, by the peer's latest handshake, if there was one."""
+        if peer in self.peers and (supported := self.peers[peer].supported) < self.level:
             needs = FIRST_VERSIONS[self.level]
             raise LevelUnsupported(
                 f"the cluster has feature level {self.level}, which needs fencepost {needs} or later; "

@@ -104,6 +104,10 @@ def token_name(token: str) -> str:
     return token.removeprefix(TOKEN_PREFIX).rpartition("_")[0]
 
 
+def without_tokens(text: str) -> str:
+    return re.sub(rf"{TOKEN_PREFIX}[\w.-]{{1,63}}_[0-9a-f]{{16,}}", "(a token)", text)
+
+
 def token_hash(token: str) -> str:
     """A fast hash suffices, because a token has 256 random bits."""
     return hashlib.sha256(token.encode(errors="replace")).hexdigest()

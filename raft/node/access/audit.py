@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, defaultdict
 from typing import Any
 
-from ...core.principal import Principal
+from ...core.principal import Principal, without_tokens
 from ...logs import get_logger
 
 _LOG = get_logger("fencepost.audit")
@@ -14,7 +14,7 @@ _LOG = get_logger("fencepost.audit")
 BATCH_S = 0.1
 """Submissions, proposals and denials are collected for this long, so that a line's cost is shared."""
 IDS_PER_LINE = 128
-_VALUE_CHARACTERS = 256
+_VALUE_CHARACTERS = 1024
 _PARAMETERS = "id node address learner target resource mode owner scope name roles serial as dry_run".split()  # noqa: SIM905
 """Only these are logged. Others may hold secrets or payloads."""
 
@@ -30,7 +30,7 @@ class Audit:
         self._counted: Counter[tuple[Caller, str, str]] = Counter()
 
     def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str) -> None:
-        shown = {name: str(parameters[name])[:_VALUE_CHARACTERS] for name in _PARAMETERS if parameters.get(name)}
+        shown = {name: without_tokens(str(parameters[name])[:_VALUE_CHARACTERS]) for name in _PARAMETERS if parameters.get(name)}
         _line(caller, method, outcome, parameters=shown)
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:

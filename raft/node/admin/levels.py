@@ -41,7 +41,7 @@ class FeatureLevels(LoopObserver):
         """``created``: this process created the data directory. ``record(level)`` marks that directory durably."""
         self._loop = loop
         self._cluster = loop.applier.cluster
-        self._known = known
+        self.known = known
         self._initial_level = initial_level
         self._may_be_new = created and not initial_level
         self._record = record
@@ -96,7 +96,7 @@ class FeatureLevels(LoopObserver):
         """A disconnected member counts, because it may have been downgraded since its last handshake."""
         links, found = self._links(), []
         for member in self._others():
-            peer = self._known.peers.get(member)
+            peer = self.known.peers.get(member)
             if peer is None or not links.get(member, {}).get("connected"):
                 found.append(f"{member} is not connected")
             elif peer.supported < SUPPORTED_LEVEL:
@@ -112,21 +112,21 @@ class FeatureLevels(LoopObserver):
     def _is_new(self) -> bool:
         if not self._may_be_new:
             return False
-        peers = [self._known.peers.get(member) for member in self._others()]
+        peers = [self.known.peers.get(member) for member in self._others()]
         used = any(peer and (peer.boot != 1 or peer.supported < SUPPORTED_LEVEL) for peer in peers)
         self._may_be_new = not used and not self._loop.raft.configuration_index
         return self._may_be_new and all(peers)
 
     def _first_entry_data(self) -> bytes:
-        peers = [self._known.peers.get(member) for member in self._others()]
+        peers = [self.known.peers.get(member) for member in self._others()]
         wanted = self._initial_level or (SUPPORTED_LEVEL if all(peers) else 1)
         level = min([wanted, *(peer.supported for peer in peers if peer)])
         return level_entry(level) if level > 1 else b""
 
     def _follow(self) -> None:
-        if self.level > self._known.level:
+        if self.level > self.known.level:
             self._record(self.level)
-            self._known.level = self.level
+            self.known.level = self.level
             self._may_be_new = False
             _LOG.info("feature level raised", feature_level=self.level, index=self._cluster.state.level_index)
 

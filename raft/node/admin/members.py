@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ...core.configuration import Change, ChangeKind, Configuration, ConfigurationInvalid, change_simply
 from ...core.errors import Busy, ChangeRefused, CommandInvalid, FencepostError, LeadershipLost, NotCaughtUp, NotLeader
 from ...core.events import Refused
+from ...core.level import KnownLevels, LevelUnsupported
 from ..loop import RaftLoop
 from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
 
@@ -45,6 +46,7 @@ class MemberCalls:
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
+    levels: KnownLevels = field(default_factory=KnownLevels)
 
     def methods(self) -> dict[str, AdminCall]:
         return {"member.add": self.add, "member.promote": self.promote, "member.remove": self.remove}
@@ -64,6 +66,10 @@ class MemberCalls:
         taken = [member for member, used in self.addresses().items() if used == address]
         if taken:
             raise _refused(f"{address} is the address of {taken[0]}", "give the new node an address of its own")
+        try:
+            self.levels.check(node)
+        except LevelUnsupported as error:
+            raise _refused(error.message, error.next_step) from None
         steps = [Change(ChangeKind.ADD_LEARNER, node, address)]
         if not parameters.get("learner"):
             steps.append(Change(ChangeKind.ADD_VOTER, node))
