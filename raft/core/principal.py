@@ -40,6 +40,8 @@ class Certificate(NamedTuple):
     serial: str
     """Hexadecimal."""
     roles: tuple[str, ...]
+    expires_s: int = 0
+    """Unix time."""
 
 
 class Principal(NamedTuple):
