@@ -130,7 +130,7 @@ class AssembledNode:
         self._recover(ports)
         # Processes on copies of one directory have the same boot count; this tells them apart.
         process = directory.entropy(4).hex()
-        known_levels = KnownLevels()
+        known_levels = KnownLevels(directory.level)
         self.identity = LocalNode(
             directory.cluster_id,
             directory.incarnation,
@@ -186,7 +186,7 @@ class AssembledNode:
             known_levels,
             initial_level=settings.initial_level,
             created=directory.created,
-            record=lambda level: None,
+            record=directory.record_level,
             links=self._links,
             leader_address=self.transport.client_address,
         )
@@ -282,7 +282,9 @@ class AssembledNode:
             slow_queries={
                 "resource.fences": effects.fences,
                 **effects.modes.methods(),
-                **MemberCalls(loop, leader_address=address, addresses=self._addresses).methods(),
+                **MemberCalls(
+                    loop, leader_address=address, addresses=self._addresses, levels=self.levels.known
+                ).methods(),
                 **self.levels.methods(),
                 **credentials.methods(),
                 **self.handover.methods(),
