@@ -35,6 +35,10 @@ from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.apply.machines import Applier
 from ..raft.node.command_log import CommandLog, Lines
 from ..raft.node.events import RecentEvents
+from ..raft.node.leases.holder_calls import HolderCalls
+from ..raft.node.leases.keeper import LeaseKeeper
+from ..raft.node.leases.quorum import Quorum
+from ..raft.node.leases.scope_calls import ScopeCalls
 from ..raft.node.log_reader import LogReader
 from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
@@ -190,6 +194,8 @@ class AssembledNode:
             links=self._links,
             leader_address=self.transport.client_address,
         )
+        self.leases = LeaseKeeper(loop, self.applier.coordination, directory.incarnation)
+        loop.observe(self.leases)
         self.service = self._service(ports)
         self.gate = Gate(loop, self.service)
         loop.observe(self.levels)
@@ -274,11 +280,13 @@ class AssembledNode:
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
         credentials = CredentialCalls(self.applier.cluster, self.levels)
+        quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
+        scopes = ScopeCalls(self.leases, quorum)
         return ClientService(
             loop=loop,
             machine=self.machine,
             leader_address=address,
-            queries={**queries.methods(), "token.list": credentials.list, **ports.queries},
+            queries={**queries.methods(), **scopes.queries(), "token.list": credentials.list, **ports.queries},
             slow_queries={
                 "resource.fences": effects.fences,
                 **effects.modes.methods(),
@@ -287,6 +295,8 @@ class AssembledNode:
                 ).methods(),
                 **self.levels.methods(),
                 **credentials.methods(),
+                **scopes.methods(),
+                **HolderCalls(self.leases, quorum).methods(),
                 **self.handover.methods(),
                 **self.export.methods(),
                 **LogCalls(loop, reader, self.log_store.read).methods(),

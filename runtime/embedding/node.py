@@ -15,6 +15,8 @@ from ...raft.core.errors import ConfigurationError, NoLeader, NotFound, NotLeade
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.node.reads import Consistency
+from ...transport.client.claim import TTL_S
+from ...transport.client.holder import Campaign
 from ..config import NodeConfiguration, retry_policy
 from ..parts import Parts
 from .admission import MachineUse, acquire, check_methods
@@ -244,6 +246,19 @@ class Node(Generic[C, R]):
                 f"no quorum confirmed a read within {within_s:g} s: {why}",
                 next_step='retry, or use consistency="stale"',
             ) from error
+
+    def lead(
+        self,
+        scope: str,
+        *,
+        ttl_s: float = TTL_S,
+        margin_s: float | None = None,
+        holder: str = "",
+        timeout_s: float | None = None,
+    ) -> Campaign:
+        """As :meth:`Client.lead`, on any node. ``holder`` defaults to the node id. The scope is lost if it stops."""
+        client, holder = self._alive.submissions.client, holder or self._configuration.node.id
+        return client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
 
     # -- observation --------------------------------------------------------------------------------
 

@@ -61,6 +61,10 @@ class Submissions:
         self._ended: FencepostError | None = None
         self._client = composed.client()
 
+    @property
+    def client(self) -> Client:
+        return self._client
+
     async def end(self, error: FencepostError) -> None:
         """Fail pending and future requests with ``error``. Stop the node first, so that it reports known outcomes."""
         if self._ended is not None:

@@ -51,7 +51,7 @@ class _Scrape:
 def scrape(node: AssembledNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
-    for section in (_node, _peers, _disk, _elections, _commands, _resources, _effects):
+    for section in (_node, _peers, _disk, _elections, _scopes, _commands, _resources, _effects):
         section(out, node)
     registry.register(out)
     return generate_latest(registry), CONTENT_TYPE_LATEST
@@ -142,6 +142,17 @@ def _elections(out: _Scrape, node: AssembledNode) -> None:
     for stage in last.stages if last else ():
         stages.add(stage.seconds, stage=stage.stage)
     out.gauge("last_election_term", "The term of the last leader change.").add(last.token.term if last else 0)
+
+
+def _scopes(out: _Scrape, node: AssembledNode) -> None:
+    keeper, state = node.leases, node.applier.coordination.state
+    out.gauge("scopes_held", "Scopes that have a holder.").add(len(state.holders))
+    out.gauge("scope_waiters", "Contenders queued for a scope.").add(state.waiters)
+    out.gauge("scope_watchers", "Watches waiting for a scope to change.").add(keeper.watchers.count)
+    out.histogram("lease_renewal_margin_seconds", "Time left on a scope's lease at its renewal.").add(keeper.margins)
+    events = out.counter("lease_events", "What happened to leases of scopes while this node led.")
+    for event, count in keeper.counts.items():
+        events.add(count, event=event)
 
 
 def _commands(out: _Scrape, node: AssembledNode) -> None:

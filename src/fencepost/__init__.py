@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from typing import Self
     from uuid import UUID
 
+    from .raft.coordination.token import ScopeToken
     from .raft.core.errors import (
         Busy,
         ChangeRefused,
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
         FencepostError,
         HandshakeRefused,
         LeadershipLost,
+        LeaseLost,
         ModeRefused,
         ModeUnsupported,
         NoEndpoint,
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
         OutcomeUnknown,
         ResourceUnavailable,
         ResultLost,
+        ScopeHeld,
         StaleLeader,
         StorageError,
         TlsFailed,
@@ -91,8 +94,14 @@ if TYPE_CHECKING:
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
     from .runtime.tls import TlsSettings
     from .transport.client.api import Client
+    from .transport.client.claim import LeaseState
+    from .transport.client.holder import Leader
     from .transport.client.sync import SyncClient
+<<<<<<< Updated upstream
     from .transport.tls.credentials import Credentials
+=======
+    from .transport.client.sync_holder import SyncLeader
+>>>>>>> Stashed changes
 
     class Command(_codec.Command):
         """What a client submits. Clients convert a UUID id to a string, and a dict, list or dataclass to JSON."""
@@ -142,8 +151,11 @@ __all__ = [
     "Guarantee",
     "Handle",
     "HandshakeRefused",
+    "Leader",
     "Leadership",
     "LeadershipLost",
+    "LeaseLost",
+    "LeaseState",
     "LevelTooLow",
     "LogEntry",
     "ModeRefused",
@@ -171,10 +183,13 @@ __all__ = [
     "Retention",
     "Retry",
     "Retryable",
+    "ScopeHeld",
+    "ScopeToken",
     "StaleLeader",
     "StateMachine",
     "StorageError",
     "SyncClient",
+    "SyncLeader",
     "TlsFailed",
     "TlsSettings",
     "TokenMissing",
@@ -210,7 +225,9 @@ _HOMES = {
     "Found": "raft.ports",
     "Guarantee": "raft.ports",
     "Handle": "runtime.embedding.handle",
+    "Leader": "transport.client.holder",
     "Leadership": "runtime.embedding.values",
+    "LeaseState": "transport.client.claim",
     "LevelTooLow": "raft.core.level",
     "LogEntry": "runtime.embedding.values",
     "Node": "runtime.embedding.node",
@@ -225,8 +242,10 @@ _HOMES = {
     "Retention": "runtime.embedding.envelope",
     "Retry": "runtime.embedding.definitions",
     "Retryable": "raft.handlers",
+    "ScopeToken": "raft.coordination.token",
     "StateMachine": "runtime.embedding.machine",
     "SyncClient": "transport.client.sync",
+    "SyncLeader": "transport.client.sync_holder",
     "Unauthenticated": "raft.core.principal",
     "TlsSettings": "runtime.tls",
     "Wait": "raft.ports",
