@@ -97,11 +97,8 @@ if TYPE_CHECKING:
     from .transport.client.claim import LeaseState
     from .transport.client.holder import Leader
     from .transport.client.sync import SyncClient
-<<<<<<< Updated upstream
-    from .transport.tls.credentials import Credentials
-=======
     from .transport.client.sync_holder import SyncLeader
->>>>>>> Stashed changes
+    from .transport.tls.credentials import Credentials
 
     class Command(_codec.Command):
         """What a client submits. Clients convert a UUID id to a string, and a dict, list or dataclass to JSON."""
