@@ -27,7 +27,7 @@ from ...raft.logs import get_logger
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
-from ...transport.client.api import id_text
+from ...transport.client.api import Client, id_text
 from ..node import ComposedNode
 from .codec import Codec
 from .connection import LocalConnection
