@@ -1,0 +1,85 @@
+"""Early elections after the leader's process has died."""
+
+import pytest
+
+from fencepost.jepsen.sim.world import World
+from fencepost.raft.core.events import PeerDown
+from fencepost.raft.core.messages import PreVote
+from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+
+from .lone import Lone
+
+
+def follower_of_n2(down="", **arguments):
+    lone = Lone(**arguments)
+    lone.append(1, (0, 0))
+    lone.settle()
+    lone.step(PeerDown(lone.now, down))
+    lone.take()
+    return lone
+
+
+def pre_votes_within(lone, duration):
+    lone.advance(duration)
+    return sum(isinstance(message, PreVote) for message in lone.take("n2"))
+
+
+def grants(lone):
+    return lone.receive("n3", PreVote(2, 0, 0, 1))[0].granted
+
+
+def test_followers_of_a_dead_leader_campaign_in_turn():
+    first, second = follower_of_n2("n2"), follower_of_n2("n2", name="n3")
+    assert grants(first)
+    assert [pre_votes_within(lone, 25 * MILLISECOND) for lone in (first, second)] == [1, 0]
+    assert [pre_votes_within(lone, 25 * MILLISECOND) for lone in (first, second)] == [0, 1]
+
+
+def test_early_attempts_are_bounded_and_do_not_postpone_the_timeout():
+    lone = follower_of_n2("n2")
+    assert pre_votes_within(lone, SECOND - 1) == 3
+    assert pre_votes_within(lone, 1) == 1
+    assert lone.raft.current_term == 1
+
+
+@pytest.mark.parametrize(
+    ("down", "options"), [("n3", Options()), ("n2", Options(lease_reads=True)), ("n2", Options(pre_vote=False))]
+)
+def test_other_followers_keep_their_promise(down, options):
+    lone = follower_of_n2(down, options=options)
+    assert pre_votes_within(lone, SECOND - 1) == 0
+    assert not grants(lone)
+
+
+def test_a_heartbeat_renews_the_promise():
+    lone = follower_of_n2("n2")
+    lone.append(1, (0, 0))
+    assert pre_votes_within(lone, SECOND - 1) == 0
+    assert not grants(lone)
+
+
+def test_a_lease_does_not_rest_on_links_that_have_broken():
+    lone = Lone()
+    lone.become_leader()
+    sent_at = lone.now
+    for peer in ("n2", "n3"):
+        lone.acknowledge(peer, 1)
+    lone.unreachable("n2")
+    assert lone.raft.holds_lease(lone.now)
+    lone.unreachable("n3")
+    lone.advance(MILLISECOND)
+    lone.acknowledge("n3", 1, sent_at=sent_at)
+    assert not lone.raft.holds_lease(lone.now)
+    lone.acknowledge("n3", 1)
+    assert lone.raft.holds_lease(lone.now)
+
+
+@pytest.mark.parametrize(("fault", "early"), [(World.kill, True), (World.pause, False)])
+def test_only_a_dead_leader_is_replaced_before_the_timeout(fault, early):
+    with World(seed=1) as world:
+        world.start_all()
+        old = world.elect()
+        world.run_for(SECOND)
+        fault(world, old.name)
+        world.run_for(world.options.election_timeout // 2)
+        assert (world.leader() not in (None, old)) is early
