@@ -30,6 +30,10 @@ class Decisions:
         self.moved: dict[str, int] = {}
         """The new log index of each lane that this batch advanced."""
 
+    @property
+    def all_applied(self) -> bool:
+        return len(self.applied) == len(self.attempts)
+
     def is_due(self, position: int) -> bool:
         """Whether the attempt must be executed. Otherwise it has its outcome."""
         attempt = self.attempts[position]

@@ -35,6 +35,25 @@ class Again(Exception):
         """An attempt waited for another writer, and would wait again each time it is sent."""
 
 
+class Lookups:
+    """Decides whether a batch is looked up in the ledger before it is executed.
+
+    First attempts are nearly always new, and the unique key on operation ids rejects one that is not. So the lookup is
+    skipped until a transaction fails or leaves an attempt unapplied, or the token changes.
+    """
+
+    def __init__(self) -> None:
+        self._all_new_under: FencingToken | None = None
+
+    def needed(self, token: FencingToken, attempts: Sequence[Attempt]) -> bool:
+        """If False, raise :class:`Again` unless every attempt is applied and recorded."""
+        previous, self._all_new_under = self._all_new_under, None
+        return previous != token or {attempt.number for attempt in attempts} != {1}
+
+    def committed(self, token: FencingToken, batch: Decisions) -> None:
+        self._all_new_under = token if batch.all_applied else None
+
+
 class BatchRefused(Exception):
     """The batch was rolled back by an error that names no attempt, such as a deferred constraint."""
 

@@ -23,12 +23,13 @@ from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.outcomes import Known, again
 from ..common.pruning import Row, sift
-from ..common.sql_ledger import Again, BatchRefused, OneByOne, fence_in, operation_rows, refusable, refusal_row
+from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in, operation_rows, refusable, refusal_row
 from . import tables
 from .batch import Batch
 from .catalog import Catalog, Migrated
 from .connection import PostgresBounds, PostgresConnection, Session
 from .effect import PostgresEffect, Statement
+from .errors import sqlstate
 from .guard import Guard
 from .tables import Dedupe
 
@@ -37,6 +38,7 @@ __all__ = ["Dedupe", "PostgresBounds", "PostgresEffect", "PostgresResource"]
 _log = get_logger(__name__)
 
 
+UNIQUE_VIOLATION = "23505"
 LANES_COUNTED_MAX = 10_000
 RELEASE_TIMEOUT_S = 600
 """Deleting a large ledger may take longer than a statement is otherwise allowed."""
@@ -77,6 +79,7 @@ class PostgresResource(LedgerAdapter):
         self._grown: Counter[str] = Counter()
         """By lane, the operations applied since it was last pruned."""
         self._guard = Guard(name)
+        self._lookups = Lookups()
         self._lock = asyncio.Lock()
 
     @property
@@ -197,32 +200,48 @@ class PostgresResource(LedgerAdapter):
     ) -> list[AttemptOutcome]:
         """One transaction over the batch. Raises :class:`Again` or :class:`Migrated` if it must be repeated."""
         batch = Decisions(attempts, token.incarnation)
+        # Lane positions have to be read, and the lookup shares that round trip.
+        look_up = self._lookups.needed(token, attempts) or any(attempt.lane for attempt in attempts)
+        lock = tables.LOCK_FENCE if look_up else tables.LOCK_FENCE_WITHOUT_LOOKUP
         try:
-            async with self._fenced(token, holder, attempts) as (connection, _, newest):
+            async with self._fenced(token, holder, attempts, lock=lock) as (connection, _, newest):
                 if careful:
                     await self._catalog.verify(connection)
-                await self._read_known(connection, batch)
+                if look_up:
+                    await self._read_known(connection, batch)
                 await Batch(connection, batch, careful=careful, alone=alone).run(self._statements)
+                if not (look_up or batch.all_applied):
+                    raise Again
                 await self._guard.batch_done(connection)
                 await self._catalog.executed(connection, {attempt.effect for attempt, _ in batch.applied})
-                if batch.applied:
-                    newest = await self._record(connection, token, holder, batch)
-                await self._catalog.verify(connection)
+                try:
+                    newest = await self._record(connection, token, holder, batch) or newest
+                except Exception as error:
+                    if look_up or sqlstate(error) != UNIQUE_VIOLATION:
+                        raise
+                    raise Again from error
         except BaseException:
             self._guard.forget()
             raise
         self._claimed.newest = newest
+        self._lookups.committed(token, batch)
         return batch.outcomes
 
     @contextlib.asynccontextmanager
     async def _fenced(
-        self, token: FencingToken, holder: str, attempts: Sequence[Attempt] = (), *, claiming: bool = False
+        self,
+        token: FencingToken,
+        holder: str,
+        attempts: Sequence[Attempt] = (),
+        *,
+        claiming: bool = False,
+        lock: str = tables.LOCK_FENCE,
     ) -> AsyncIterator[tuple[Session, StoredFence | None, int]]:
         """A transaction that has passed the fence, with the fence and the newest operation that it found."""
         await self._describe()
         with refusable(self.name, token, len(attempts)) as refusal:
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
-                stored, newest = await self._locked_fence(connection)
+                stored, newest = await self._locked_fence(connection, lock)
                 self._claimed.check(stored, newest, claiming=claiming)
                 try:
                     await self._pass_fence(connection, stored, token, holder)
@@ -236,13 +255,13 @@ class PostgresResource(LedgerAdapter):
 
     # -- the parts of the transaction --------------------------------------------------------------
 
-    async def _locked_fence(self, connection: Session) -> tuple[StoredFence | None, int]:
+    async def _locked_fence(self, connection: Session, lock: str = tables.LOCK_FENCE) -> tuple[StoredFence | None, int]:
         """The fence, locked until the transaction ends, and the sequence number of the newest operation."""
-        row = await connection.fetchrow(tables.LOCK_FENCE, self.name)
+        row = await connection.fetchrow(lock, self.name)
         if row is None:
             # There is no row to lock yet, so an advisory lock serialises the first claims.
             await connection.execute(tables.LOCK_FIRST_FENCE, self.name)
-            row = await connection.fetchrow(tables.LOCK_FENCE, self.name)
+            row = await connection.fetchrow(lock, self.name)
         return fence_in(self.name, row)
 
     async def _pass_fence(
@@ -269,12 +288,14 @@ class PostgresResource(LedgerAdapter):
                 batch.known[row["operation_id"]] = Known(row["digest"], row["result"])
 
     async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Decisions) -> int:
-        """Write the applied operations, and return the sequence number of the last."""
+        """Verify the catalog and write the applied operations. Returns the sequence number of the last, or 0."""
+        if not batch.applied:
+            return await self._catalog.verify(connection)
         row = (self.name, *token, holder, self._time_ns(), *zip(*operation_rows(batch), strict=True))
         if not batch.moved:
-            return int(await connection.fetchval(tables.WRITE_OPERATIONS, *row))
+            return await self._catalog.verify(connection, tables.WRITE_OPERATIONS, *row)
         lanes = list(batch.moved), list(batch.moved.values())
-        newest: int = await connection.fetchval(tables.WRITE_OPERATIONS_AND_LANES, *row, *lanes)
+        newest = await self._catalog.verify(connection, tables.WRITE_OPERATIONS_AND_LANES, *row, *lanes)
         if self.dedupe is Dedupe.ORDERED_LANE:
             await self._forget(connection, batch)
         return newest

@@ -8,6 +8,7 @@ statements name. It does so after its effects, whose locks keep a migration out 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from ...raft.logs import get_logger
 from .connection import Session
@@ -17,7 +18,7 @@ from .values import FIRST_USER_OID, install_codecs
 
 _log = get_logger(__name__)
 
-_READ_DEFINITIONS = f"""SELECT ARRAY(
+_READ_DEFINITIONS = f"""ARRAY(
     SELECT concat(relname, relpersistence, ARRAY(
         SELECT (attname, atttypid, atttypmod) FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 ORDER BY attnum
@@ -60,7 +61,7 @@ class Catalog:
     async def describe(self, session: Session, *, strictly: bool) -> None:
         """Describe every statement. ``strictly`` raises :class:`ConfigurationError` for SQL that can never work."""
         await install_codecs(session.driver)
-        self._definitions = sorted(await session.fetchval(self._read_definitions))
+        self._definitions = sorted(await session.fetchval(f"SELECT {self._read_definitions}"))
         for statement in self._statements:
             error = await statement.describe(session)
             if error is None:
@@ -75,11 +76,13 @@ class Catalog:
         await self._find_unlogged(session)
         self.described_on = session
 
-    async def verify(self, session: Session) -> None:
-        """Raises :class:`Migrated`."""
-        if sorted(await session.fetchval(self._read_definitions)) != self._definitions:
+    async def verify(self, session: Session, select: str = "SELECT 0", *parameters: Any) -> int:
+        """Raises :class:`Migrated`. Shares its round trip with a SELECT of one integer, which it returns."""
+        value, definitions = await session.fetchrow(f"{select}, {self._read_definitions}", *parameters)
+        if sorted(definitions) != self._definitions:
             self.described_on = None
             raise Migrated
+        return int(value)
 
     async def executed(self, session: Session, effects: set[str]) -> None:
         if not effects <= self._executed:

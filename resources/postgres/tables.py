@@ -109,6 +109,7 @@ READ_FENCE = "SELECT cluster, incarnation, term, holder, 0 FROM fencepost.fence 
 LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
 """Always sets the pass, because another resource may guard the same tables."""
+LOCK_FENCE_WITHOUT_LOOKUP = LOCK_FENCE.replace(f", {ONLY_BY_INDEX}", "")
 LOCK_FIRST_FENCE = "SELECT pg_advisory_xact_lock(hashtextextended('fencepost ' || $1::text, 0))"
 FIRST_FENCE = f"""INSERT INTO fencepost.fence (resource, cluster, incarnation, term, holder)
     VALUES ($1, $2, $3, $4, $5) RETURNING {PASS}"""
@@ -141,7 +142,7 @@ _WRITTEN = """written AS (INSERT INTO fencepost.operations
         applied.attempt, applied.result, $5
     FROM unnest($6::text[], $7::bytea[], $8::text[], $9::text[], $10::bigint[], $11::bigint[], $12::bytea[])
         WITH ORDINALITY AS applied (operation_id, digest, effect, lane, log_index, attempt, result, place)
-    ORDER BY applied.place RETURNING accepted) SELECT max(accepted) FROM written"""
+    ORDER BY applied.place RETURNING accepted) SELECT (SELECT max(accepted) FROM written)"""
 WRITE_OPERATIONS = f"WITH {_WRITTEN}"
 
 READ_OLDEST = """SELECT accepted, incarnation = $2 AND (lane = '' OR $5) AS ours, log_index FROM fencepost.operations

@@ -11,7 +11,6 @@ import json
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import chain
 from pathlib import Path
 
 from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
@@ -25,7 +24,7 @@ from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.modes import check_step
 from ..common.outcomes import Known
 from ..common.pruning import Row, sift
-from ..common.sql_ledger import Again, BatchRefused, OneByOne, fence_in, operation_rows, refusable, refusal_row
+from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in, operation_rows, refusable, refusal_row
 from . import tables
 from .batch import Batch
 from .connection import SqliteConnection
@@ -74,6 +73,7 @@ class SqliteResource(LedgerAdapter):
         self._statement_ns = statement_ns
         self._claimed_generation = 0
         self._guard = Guard(name)
+        self._lookups = Lookups()
         self._thread = ResourceThread(name)
 
     @property
@@ -229,9 +229,11 @@ class SqliteResource(LedgerAdapter):
     def _transact(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
         """One transaction over the batch. Raises :class:`Again` if it must be repeated."""
         decisions = Decisions(batch.attempts, token.incarnation)
+        look_up = self._lookups.needed(token, batch.attempts)
         try:
             with self._fenced(token, holder, batch.attempts) as (connection, _, newest):
-                decisions.known = self._known(connection, batch.attempts)
+                if look_up:
+                    decisions.known = self._known(connection, batch.attempts)
                 if lanes := list({attempt.lane for attempt in batch.attempts if attempt.lane}):
                     rows = connection.execute(tables.READ_LANES, (self.name, json.dumps(lanes)))
                     decisions.reached = {row[0]: row[1:] for row in rows}
@@ -239,11 +241,19 @@ class SqliteResource(LedgerAdapter):
                 batch.run(connection, decisions)
                 if passes:
                     self._guard.leave(connection)
-                self._record(connection, token, holder, decisions)
+                if not (look_up or decisions.all_applied):
+                    raise Again
+                try:
+                    self._record(connection, token, holder, decisions)
+                except sqlite3.IntegrityError as error:
+                    if look_up:
+                        raise
+                    raise Again from error
         except BaseException:
             self._guard.forget()
             raise
         self._claimed.newest = newest + len(decisions.applied)  # Each new rowid is the largest plus one.
+        self._lookups.committed(token, decisions)
         return decisions.outcomes
 
     @contextlib.contextmanager
@@ -294,10 +304,6 @@ class SqliteResource(LedgerAdapter):
         return {operation_id: Known(digest, result) for operation_id, digest, result in rows}
 
     def _record(self, connection: sqlite3.Connection, token: FencingToken, holder: str, batch: Decisions) -> None:
-        rows, shared = operation_rows(batch), (self.name, *token, holder, self._time_ns())
-        for count, statement in tables.WRITE_OPERATIONS:
-            while len(rows) >= count:
-                connection.execute(statement, [*shared, *chain.from_iterable(rows[:count])])
-                del rows[:count]
+        tables.WRITE_OPERATIONS.execute(connection, operation_rows(batch), self.name, *token, holder, self._time_ns())
         moved = [(self.name, lane, token.incarnation, index) for lane, index in batch.moved.items()]
         connection.executemany(tables.WRITE_LANE, moved)

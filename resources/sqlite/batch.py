@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt, AttemptOutcome
@@ -20,6 +20,7 @@ from ..common.payload_template import NotBindable
 from ..common.sql_ledger import Again
 from .connection import primary_code
 from .effect import Statement, TableMissing
+from .values import is_long_number
 
 STEPS_PER_CHECK = 100_000
 """Virtual machine instructions between checks of the time limit: a few milliseconds."""
@@ -36,13 +37,14 @@ _DEFINITE = (
     NotBindable,
 )
 """This attempt failed by itself, and would fail again."""
+_ONE_ROW = succeeded(b'{"rows":1}')
 
 
 class Batch:
     """Executes attempts in order.
 
     With ``careful`` each has a savepoint and fails alone. Savepoints are slow and failures rare, so the first round has
-    none, and a failure raises :class:`Again`.
+    none, and a failure raises :class:`Again`. That round also merges consecutive plain inserts into one statement.
     """
 
     def __init__(self, attempts: Sequence[Attempt], statements: Mapping[str, Statement], statement_ns: int) -> None:
@@ -53,6 +55,8 @@ class Batch:
         self._deadline_ns = 0
         self._decided: dict[int, AttemptOutcome] = {}
         """Attempts that aborted the whole transaction, by position."""
+        self._queued: Statement | None = None
+        self._rows: list[Iterable[object]] = []
 
     def run(self, connection: sqlite3.Connection, decisions: Decisions) -> None:
         """Raises :class:`Again`, or an ``OperationalError`` that is about the file and not about an attempt."""
@@ -63,7 +67,9 @@ class Batch:
                     self._deadline_ns = 0
                     outcome = self._decided.get(position) or self._attempt(connection, position, attempt)
                     decisions.decide(position, outcome)
+            self._flush(connection)
         finally:
+            self._queued, self._rows = None, []
             connection.set_progress_handler(None, 0)
 
     def _is_overdue(self) -> bool:
@@ -85,6 +91,13 @@ class Batch:
         except (TableMissing, ConfigurationError) as error:
             # The command waits, since the table can be created or the SQL corrected.
             return waits(str(error))
+        if statement.multi and not self.careful and not any(map(is_long_number, parameters.values())):
+            if statement is not self._queued:
+                self._flush(connection)
+                self._queued = statement
+            self._rows.append(parameters.values())
+            return _ONE_ROW
+        self._flush(connection)
         if self.careful:
             connection.execute("SAVEPOINT attempt")
         try:
@@ -94,6 +107,21 @@ class Batch:
         if self.careful:
             connection.execute("RELEASE attempt")
         return outcome
+
+    def _flush(self, connection: sqlite3.Connection) -> None:
+        """Insert the queued rows. Their attempts already count as successful, so anything else raises ``Again``."""
+        statement, rows = self._queued, self._rows
+        if statement is None or statement.multi is None:
+            return
+        self._queued, self._rows = None, []
+        try:
+            inserted = statement.multi.execute(connection, rows)
+        except (sqlite3.OperationalError, *_DEFINITE) as error:
+            raise Again from error
+        self._deadline_ns = 0
+        if inserted != len(rows):
+            statement.multi = None  # A view, trigger or conflict clause skips rows.
+            raise Again
 
     def _undo(
         self, connection: sqlite3.Connection, position: int, statement: Statement, error: Exception

@@ -14,6 +14,7 @@ from ..common.errors import unusable
 from ..common.settings import PAUSE, SQL, setting
 from ..common.sql_values import parameters_of, result_keys, result_of
 from .guard import GUARD_PREFIX
+from .multi_insert import MultiInsert, plain_insert
 from .tables import TABLE_PREFIX
 from .values import check_stored, fit, is_long_number
 
@@ -50,6 +51,8 @@ class Statement:
         self._names: list[str] | None = None
         self._showing_rows = ""
         """The statement extended to return the rows that it writes, if it can be."""
+        self.multi: MultiInsert | None = None
+        """The statement for many attempts at once, if that has the same result."""
         self.tables: frozenset[str] = frozenset()
         """The tables that it writes to, including through triggers. Set by :meth:`check`."""
 
@@ -83,6 +86,9 @@ class Statement:
             connection.set_authorizer(None)
         self._names = list(names)
         self.tables = frozenset(authorizer.written)
+        # Foreign keys are checked at the end of a statement, where a later attempt's row could satisfy them.
+        (foreign_keys,) = connection.execute("PRAGMA foreign_keys").fetchone()
+        self.multi = None if foreign_keys else plain_insert(self.sql, self._names)
         self._showing_rows = ""
         for joint in ("RETURNING", ",") if self.tables and first[1].upper() != "DELETE" else ():
             extended = f"{_END.sub('', self.sql)}\n{joint} NULL AS {_WRITTEN}, *"

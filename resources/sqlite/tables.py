@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from .multi_insert import MultiInsert
+
 TABLE_PREFIX = "fencepost_"
 
 SCHEMA_VERSION = 1
@@ -94,12 +96,12 @@ RELEASE = (
 READ_OPERATION = "SELECT operation_id, digest, result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 READ_OPERATIONS = """SELECT operation_id, digest, result FROM fencepost_operations
     WHERE operation_id IN (SELECT value FROM json_each(?)) AND resource = ?"""
-_INSERT = """INSERT INTO fencepost_operations (
+WRITE_OPERATIONS = MultiInsert(
+    """INSERT INTO fencepost_operations (
         resource, incarnation, term, holder, applied_ns, operation_id, digest, effect, lane, log_index, attempt, result
-    ) SELECT ?, ?, ?, ?, ?, * FROM (VALUES {})"""
-WRITE_OPERATIONS = [(count, _INSERT.format(", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * count))) for count in (64, 16, 4, 1)]
-"""Multi-row inserts by row count. sqlite3 releases the GIL at every statement and then waits for the node's loop, so
-one statement per row is slow on a busy node. There are few sizes, so that all stay prepared."""
+    ) VALUES""",
+    "(?1, ?2, ?3, ?4, ?5, ?, ?, ?, ?, ?, ?, ?)",
+)
 
 READ_OLDEST = """SELECT accepted, resource = ? AND incarnation = ?, log_index FROM fencepost_operations
     WHERE accepted > ? ORDER BY accepted LIMIT ?"""

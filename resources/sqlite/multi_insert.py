@@ -1,0 +1,44 @@
+"""Inserts many rows with few statements.
+
+sqlite3 releases the GIL at every statement and then waits for the node's loop, so one per row is slow on a busy node.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Iterable, Sequence
+from itertools import chain
+
+_SIZES = (64, 16, 4, 1)
+"""Rows per statement. There are few sizes, so that all stay prepared."""
+_VALUE = r"\s*(?::\w+|-?[0-9.]+|NULL|CURRENT_TIMESTAMP|'[^':]*')\s*"
+_NAME = r'(?:\w+|"\w+")'
+_PLAIN = re.compile(
+    rf'(\s*INSERT\s+INTO\s+{_NAME}(?:\s|\s*\([\w\s,"]+\))\s*VALUES)\s*(\({_VALUE}(?:,{_VALUE}){{,99}}\))[\s;]*',
+    re.IGNORECASE,
+)
+_PARAMETER = re.compile(r":(\w+)")
+
+
+class MultiInsert:
+    def __init__(self, head: str, row: str) -> None:
+        """``head`` ends with VALUES. ``row`` has ``?1``, ``?2`` … for what all rows share, then ``?`` for the rest."""
+        self._statements = [(size, f"{head} {', '.join([row] * size)}") for size in _SIZES]
+
+    def execute(self, connection: sqlite3.Connection, rows: Sequence[Iterable[object]], *shared: object) -> int:
+        """Insert in order, and return the number of rows that SQLite counted."""
+        start = inserted = 0
+        for size, statement in self._statements:
+            while len(rows) - start >= size:
+                inserted += connection.execute(statement, [*chain(shared, *rows[start : start + size])]).rowcount
+                start += size
+        return inserted
+
+
+def plain_insert(sql: str, names: list[str]) -> MultiInsert | None:
+    """None unless ``sql`` inserts one row of constants and of ``names``, once each. An expression could read rows."""
+    found = _PLAIN.fullmatch(sql)
+    if found is None or _PARAMETER.findall(found[2]) != names:
+        return None
+    return MultiInsert(found[1], _PARAMETER.sub("?", found[2]))

@@ -1,0 +1,75 @@
+"""Skipping the lookup and merging inserts must not change any outcome."""
+
+import pytest
+
+from fencepost.raft.ports import AttemptStatus
+
+from ..servers.postgres import postgres, postgres_server
+from .sql_databases import db, lite, pg
+from .subjects import attempt_of, token
+
+__all__ = ["db", "lite", "pg", "postgres", "postgres_server"]
+
+INSERT = "INSERT INTO t (v) VALUES (:v)"
+
+
+def test_a_repeat_that_claims_to_be_a_first_attempt_is_recognised(db):
+    resource = db.effect(INSERT, schema="CREATE TABLE t (v integer)")
+
+    def after_a_new_command(*attempts):
+        assert db.states(0) == "succeeded"
+        return db.run(resource.execute(token(1), "n1", attempts))
+
+    plain, in_lane = attempt_of({"v": 1}, "a", 50), attempt_of({"v": 2}, "b", 51, lane="x")
+    after_a_new_command(plain, in_lane)
+    assert [each.replayed for each in after_a_new_command(attempt_of({"v": 3}, "c"), plain)] == [False, True]
+    assert after_a_new_command(in_lane)[0].replayed
+    assert after_a_new_command(plain._replace(effect="since removed"))[0].replayed
+    for payload in ({"v": 9}, {}):
+        (reused,) = after_a_new_command(attempt_of(payload, "a"))
+        assert (reused.status, reused.error[:19]) == (AttemptStatus.FAILED, "OPERATION_ID_REUSED")
+    assert db.sql("SELECT v FROM t WHERE v > 0 ORDER BY v") == [(1,), (2,), (3,)]
+
+
+@pytest.mark.servers
+def test_effects_keep_their_planner_settings_with_and_without_the_lookup(pg):
+    pg.effect("SELECT current_setting('enable_seqscan') AS scans")
+    assert [pg.send(0)[0].result for _ in range(2)] == [b'{"scans":"on"}'] * 2
+
+
+def test_new_commands_take_one_insert_and_no_lookup(lite):
+    resource = lite.effect(INSERT, schema="CREATE TABLE t (v, id UNIQUE DEFAULT (random()))")
+    lite.send(0)
+    seen = []
+    lite.run(resource._thread.call(lambda: resource._connection.open(create=False).set_trace_callback(seen.append)))
+    assert {each.result for each in lite.send(*range(1, 65))} == {b'{"rows":1}'}
+    assert sum(sql.startswith("INSERT INTO t ") for sql in seen) == 1
+    assert not any(sql.startswith("SELECT operation_id") for sql in seen)
+    assert lite.sql("SELECT v FROM t ORDER BY rowid") == [(number,) for number in range(65)]
+
+
+COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT count(*) FROM t) WHERE n IS NULL; END"
+
+
+@pytest.mark.parametrize(
+    ("table", "sql"),
+    [
+        ("(v REAL)", INSERT),
+        ("(v TEXT)", INSERT),
+        ("(v UNIQUE)", INSERT),
+        ("(v UNIQUE ON CONFLICT IGNORE)", INSERT),
+        ("(v UNIQUE ON CONFLICT REPLACE)", INSERT),
+        ("(v UNIQUE ON CONFLICT ROLLBACK)", INSERT),
+        (f"(v, n); {COUNTING}", INSERT),
+        ("(v UNIQUE, parent DEFAULT 4 REFERENCES t (v), UNIQUE (v) ON CONFLICT REPLACE)", INSERT),
+        ("(v, n)", "INSERT INTO t VALUES (:v, (SELECT count(*) FROM t))"),
+        ("(v, n)", "INSERT INTO t VALUES (:v, :v)"),
+        ("(v, n)", "INSERT INTO t VALUES (':v?', :v);"),
+    ],
+)
+def test_merged_inserts_end_as_they_would_one_by_one(lite, table, sql):
+    lite.effect(sql, schema=f"CREATE TABLE t {table}", foreign_keys="REFERENCES" in table)
+    values = (1, 2.5, '"3"', 4, 5, 5, 6, 7, 2**53 + 1, 8)
+    together = lite.send(*values), repr(lite.sql("SELECT * FROM t"))
+    lite.sql("DELETE FROM t")
+    assert together == ([lite.send(value)[0] for value in values], repr(lite.sql("SELECT * FROM t")))
