@@ -27,6 +27,8 @@ def check_definitions(configuration: NodeConfiguration) -> tuple[list[str], list
         for key, path in settings.paths().items():
             if not path.parent.is_dir():
                 warnings.append(f"resources.{name}.{key}: the folder {path.parent} does not exist yet")
+        if (command := settings.before_activation) and not command.is_installed():
+            warnings.append(f"resources.{name}.before_activation: {command.arguments[0]} is missing or not executable")
         with calling(settings.kind, name):
             for key, text, warning in settings.check(os.environ):
                 (warnings if warning else problems).append(f"resources.{name}{key and '.'}{key}: {text}")

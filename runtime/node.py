@@ -197,7 +197,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
     retry, activation, dispatch = {}, {}, {}
     for name, each in configuration.resources.items():
         retry[name] = retry_policy(each)
-        activation[name] = ActivationPolicy(each.required, each.activation_timeout_ns)
+        activation[name] = ActivationPolicy(each.required, each.activation_timeout_ns, each.before_activation)
         dispatch[name] = DispatchPolicy(
             concurrency=each.calls_at_once,
             slow_start=each.slow_start,
