@@ -15,6 +15,7 @@ from ...resources.common.settings import format_duration
 from ...runtime.config import NodeConfiguration, definitions_digest
 from ...runtime.config_file import invalid, load
 from ...runtime.definitions import check_definitions
+from ...runtime.tls import load_tls, tls_status
 from ...storage.formatting import IDENTITY
 from ...storage.reader import load_identity
 from ..app import PATH, Session, run_async, schedule_exit, subcommand
@@ -89,6 +90,7 @@ def check_config(session: Session, path: Path, overrides: tuple[str, ...]) -> No
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
         raise invalid(path, problems)
+    warnings += tls_status(configuration, load_tls(configuration))["warnings"]
     for warning in warnings:
         render.warning(warning)
     body = _describe(configuration)
