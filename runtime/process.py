@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
 from .node import ComposedNode
 from .parts import Parts
+from .systemd import Notifier
 
 
 async def run_node(configuration: NodeConfiguration) -> int:
@@ -33,19 +35,23 @@ async def run_node(configuration: NodeConfiguration) -> int:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    systemd = Notifier(os.environ)
     try:
         # Before anything is served: with a million operations it takes a second.
         settle_process()
         await node.start()
+        systemd.ready()
         stopping = loop.create_task(stop.wait())
         await asyncio.wait((stopping, node.loop.failed), return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
+        systemd.stopping()
         if node.loop.failed.done():
             error = node.loop.failed.result()
             return error.exit_code if isinstance(error, FencepostError) else 1
         await node.drain()
         return 0
     finally:
+        systemd.close()
         await node.close()
 
 
