@@ -183,7 +183,12 @@ class AssembledNode:
             while_loading=ports.while_loading,
         )
         self.divergence = loop.divergence = DivergenceWatch(loop, self.transport.send)
-        self.events = RecentEvents(directory.node_id, self.clock.time_ns, self.effects.stale_refusals)
+        self.events = RecentEvents(
+            directory.node_id,
+            self.clock.time_ns,
+            self.effects.stale_refusals,
+            lambda name: self.effects.measures[name].refused,
+        )
         self.measures = NodeMeasures(loop)
         self.levels = FeatureLevels(
             loop,
