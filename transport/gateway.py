@@ -1,12 +1,11 @@
-"""HTTP routes for liveness, readiness, leadership and metrics. None of them waits for another node."""
+"""HTTP routes for liveness, readiness and leadership. None of them waits for another node."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
-from .http_problem import HttpAnswer, json_answer, problem
-from .http_server import HttpRequest
+from .http_messages import HttpAnswer, json_answer, problem
 
 
 class Check(NamedTuple):
@@ -17,11 +16,7 @@ class Check(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """The node's state, as reported in the headers of every response."""
-
     node: str
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
-    """The last index applied."""
     term: int
     leader: str
     """The leader's id as far as this node knows; empty for none."""
@@ -38,29 +33,11 @@ class NodeView(Protocol):
 
 
 class Gateway:
-    """The handler of a :class:`~.http_server.HttpServer`. ``metrics()`` is the text of a scrape and its type."""
-
-    def __init__(self, view: NodeView, metrics: Callable[[], tuple[bytes, str]]) -> None:
+    def __init__(self, view: NodeView) -> None:
         self._view = view
-        self._metrics = metrics
 
-    async def __call__(self, request: HttpRequest) -> HttpAnswer:
+    def answer(self, path: str) -> HttpAnswer:
         standing = self._view.standing()
-        if request.method not in ("GET", "HEAD"):
-            answer = problem(405, "USAGE", f"{request.method} is not allowed")
-            answer = answer._replace(headers=(("Allow", "GET, HEAD"),))
-        else:
-            answer = self._route(request.path, standing)
-        said = (
-            ("X-Fencepost-Node", standing.node),
-            ("X-Fencepost-Index", str(standing.index)),
-            ("X-Fencepost-Term", str(standing.term)),
-            ("X-Fencepost-Leader", standing.leader),
-            ("Cache-Control", "no-store"),
-        )
-        return answer._replace(headers=answer.headers + said)
-
-    def _route(self, path: str, standing: Standing) -> HttpAnswer:
         if path == "/livez":
             # Answering shows that the loop runs. No quorum is required: a restart would not restore one.
             return json_answer({"live": True, "node": standing.node})
@@ -70,10 +47,7 @@ class Gateway:
             return self._ready("")
         if path.startswith("/readyz/"):
             return self._ready(path.removeprefix("/readyz/"))
-        if path == "/metrics":
-            text, content_type = self._metrics()
-            return HttpAnswer(200, text, content_type)
-        return problem(404, "NOT_FOUND", "the routes are /livez, /readyz, /readyz/CHECK, /leader and /metrics")
+        return problem(404, "NOT_FOUND", "try /, /openapi.json, /livez, /readyz[/CHECK], /leader or /metrics")
 
     def _ready(self, name: str) -> HttpAnswer:
         checks = self._view.checks()

@@ -1,13 +1,11 @@
-"""The HTTP gateway of a node: its leadership, its readiness and its metrics."""
+"""A node's leadership and readiness, for the probes."""
 
 from __future__ import annotations
 
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
-from ...transport.gateway import Check, Gateway, Standing
-from ...transport.http_server import HttpServer
+from ...transport.gateway import Check, Standing
 from ..assembly import AssembledNode
-from .metrics import scrape
 
 APPLYING_BEHIND_MAX = 10_000
 """A follower with more unapplied committed entries than this is not ready."""
@@ -23,7 +21,6 @@ class ComposedView:
         raft = self._node.raft
         return Standing(
             raft.node_id,
-            self._node.applier.last_applied,
             raft.current_term,
             raft.leader,
             self._node.transport.client_address(raft.leader) if raft.leader else "",
@@ -64,6 +61,7 @@ class ComposedView:
         return Check(applied >= needed, f"{applied} of {raft.commit_index} committed")
 
 
-def make_gateway(listen: str, node: AssembledNode) -> HttpServer:
-    """The server, not yet started."""
-    return HttpServer(listen, Gateway(ComposedView(node), lambda: scrape(node)))
+def make_gateway(listen, node):  # type: ignore[no-untyped-def]
+    from .app import NodePort
+
+    return NodePort(node)

@@ -34,8 +34,7 @@ from ...raft.ports import FenceMode
 from ...resources.common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
 from ...resources.http.proxied import PROXY_HEADER
-from ...transport.http_problem import HttpAnswer, json_answer, problem_of
-from ...transport.http_server import HttpRequest
+from ...transport.http_messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
 from .marks import Bearer, Marks, MarkState, Stored
 from .settings import ProxySettings
 from .writer import Writer
@@ -60,7 +59,7 @@ _NO_ANSWER = "it was sent, but no complete response arrived: the API may have ex
 
 
 class FencedProxy:
-    """The handler of an ``HttpServer``."""
+    """Answers the requests of the proxy's port."""
 
     def __init__(self, marks: Marks, client: HttpClient, settings: ProxySettings, authorization: str = "") -> None:
         self._marks = marks
@@ -241,7 +240,9 @@ class FencedProxy:
     def _stored(self, reply: Reply) -> Stored:
         # Undo httpx's decoding to preserve the header bytes.
         encoding = getattr(reply.headers, "encoding", "latin-1")
-        all_headers = [(name, value.encode(encoding).decode("latin-1")) for name, value in reply.headers.items()]
+        # items() would join repeated headers, which corrupts Set-Cookie.
+        lines = getattr(reply.headers, "multi_items", reply.headers.items)()
+        all_headers = [(name, value.encode(encoding).decode("latin-1")) for name, value in lines]
         named = {each.strip().lower() for each in reply.headers.get("Connection", "").split(",")}
         dropped = _DROPPED_FROM_ANSWERS | named
         headers = [(name, value) for name, value in all_headers if name.lower() not in dropped]
@@ -299,10 +300,7 @@ def _bearer(request: HttpRequest) -> Bearer | None:
 
 
 def _operation_id(request: HttpRequest) -> str:
-    """The Idempotency-Key, with or without the quotes that its draft asks for."""
-    value = request.header("idempotency-key").strip()
-    if len(value) >= 2 and value[0] == value[-1] == '"':
-        value = value[1:-1].replace('\\"', '"').replace("\\\\", "\\")
+    value = idempotency_key(request.header("idempotency-key"))
     if not 0 < len(value) <= 512:
         raise CommandInvalid("a request with a token needs an Idempotency-Key of 1 to 512 characters")
     return value

@@ -11,7 +11,8 @@ from ...raft.logs import get_logger
 from ...resources.common.http_client import HttpClient
 from ...resources.common.http_secrets import origin
 from ...transport.descriptors import provide_descriptors
-from ...transport.http_server import CONNECTIONS_MAX, HttpServer
+from ...transport.http_messages import buffered
+from ...transport.http_port import CONNECTIONS_MAX, HttpPort
 from .forwarding import FencedProxy
 from .marks import Marks
 from .settings import ProxySettings
@@ -46,7 +47,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         body_bytes_max=settings.answer_bytes_max,
     )
     proxy = FencedProxy(marks, client, settings, environment.get(settings.authorization_env, ""))
-    server = HttpServer(settings.listen, proxy, body_bytes_max=settings.body_bytes_max)
+    server = HttpPort(settings.listen, buffered(proxy), body_bytes_max=settings.body_bytes_max)
     try:
         client.open()
         await server.start()

@@ -19,7 +19,8 @@ from fencepost.resources.common.http_client import HttpClient, _request
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.marks import Bearer, Marks, Stored
 from fencepost.runtime.proxy.settings import ProxySettings
-from fencepost.transport.http_server import HttpServer, _encode
+from fencepost.transport.http_messages import HttpAnswer, buffered
+from fencepost.transport.http_port import HttpPort
 
 from ..core.planting import planted
 from ..servers.http_api import HttpApi, http_api, http_api_server
@@ -47,7 +48,7 @@ class Between:
         self.upstream.open()
         settings = ProxySettings(listen="", upstream=f"{api.url}/", fence=folder / "fence.db", cluster="shop")
         self.proxy = FencedProxy(self.marks, self.upstream, settings)
-        self.server = HttpServer("127.0.0.1:0", self.proxy, body_bytes_max=1 << 20)
+        self.server = HttpPort("127.0.0.1:0", buffered(self.proxy), body_bytes_max=1 << 20)
         self.api = api
         self.client = httpx.AsyncClient(trust_env=False, timeout=5)
 
@@ -207,7 +208,7 @@ async def dots(between: Between) -> None:
          test_a_fence_file_that_fails_is_told_by_the_proxy_and_nothing_is_sent),
         (FencedProxy.__call__, "contextlib.suppress(sqlite3.Error)", "contextlib.suppress(ZeroDivisionError)",
          test_a_stale_leader_is_refused_even_where_that_cannot_be_counted),
-        (_encode, "elif body or answer.body:", "else:",
+        (HttpAnswer.raw_headers, 'method != "HEAD"', "True",
          test_an_answer_to_head_claims_no_length_that_nobody_knows),
     ],
 )  # fmt: skip
@@ -240,3 +241,11 @@ async def test_neither_a_rate_limit_nor_its_cookie_is_kept(between):
         between.client.cookies.clear()
     assert len(between.api.rows("requests")) == 2
     assert "cookie" not in between.heard()
+
+
+async def test_cookies_stay_separate_headers_also_in_a_replay(between):
+    cookies = {"Set-Cookie": "a=1; Expires=Wed, 21 Oct 2099 07:28:00 GMT", "set-cookie": "b=2"}
+    for _ in range(2):
+        response = await between.ask("a", {"do": 400, "headers": cookies})
+        assert response.headers.get_list("set-cookie") == list(cookies.values())
+    assert response.headers["idempotent-replayed"] == "true"

@@ -1,0 +1,53 @@
+"""An embedded node's HTTP API, for the host program's own server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from starlette.requests import ClientDisconnect
+from starlette.types import Receive, Scope, Send
+
+from ...raft.core.errors import FencepostError, TransportError
+from ..http.app import NodeApp
+from ..http.operations import error_answer
+from .life import Life
+from .loops import Home, on_loop
+
+
+class MountedApp:
+    """Executes each request on the node's loop, and its input and output on the server's."""
+
+    def __init__(self, state: Callable[[], tuple[Life | None, Home | None]], *, trust_all: bool) -> None:
+        self._state = state
+        self._trust_all = trust_all
+        self._app: NodeApp | None = None
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http":
+            return
+        (life, home), server = self._state(), asyncio.get_running_loop()
+
+        def on_server(function: Callable[..., Any]) -> Callable[..., Any]:
+            async def call(*arguments: Any) -> Any:
+                return await function(*arguments)
+
+            return lambda *arguments: on_loop(server, call(*arguments))
+
+        try:
+            if life is None or home is None:
+                raise TransportError("the node was not started", next_step="async with Node(...) as node")
+            await home.run(self._serve(life, scope, on_server(receive), on_server(send)))
+        except FencepostError as error:
+            await error_answer(TransportError(error.message, next_step=error.next_step))(scope, receive, send)
+
+    async def _serve(self, life: Life, scope: Scope, receive: Receive, send: Send) -> None:
+        if life.composed.loop.stopped:
+            raise TransportError("the node has stopped")
+        if self._app is None:
+            self._app = NodeApp(life.composed, trust_all=self._trust_all)
+            life.composed.closers.append(self._app.close)
+        with suppress(ClientDisconnect):
+            await self._app(scope, receive, send)

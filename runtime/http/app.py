@@ -1,0 +1,158 @@
+"""A node's ASGI application: the API, the probes and the status page."""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from starlette.routing import compile_path
+from starlette.types import Message, Receive, Scope, Send
+
+from ...raft.core.errors import Busy, FencepostError, NotFound
+from ...transport.gateway import Gateway
+from ...transport.http_messages import CONNECTION, HttpAnswer, json_answer
+from ...transport.http_port import HttpPort
+from . import cluster, commands, openapi, page
+from .backend import Backend
+from .callers import Callers
+from .metrics import scrape
+from .operations import BODY_BYTES_MAX, Call, Json, Operation, Refusal, decode_query, encode, error_answer, read_body
+from .pacing import Pacer
+from .view import ComposedView
+
+if TYPE_CHECKING:
+    from ..node import ComposedNode
+
+REQUESTS_MAX = 288
+"""API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
+
+OPERATIONS = (*commands.OPERATIONS, *cluster.OPERATIONS)
+_ROUTES = [(compile_path(each.path.replace("}", ":path}"))[0], each) for each in OPERATIONS]
+"""Ids and names may contain slashes."""
+
+
+class NodeApp:
+    """Runs on the node's loop. With ``trust_all``, callers without a credential have every right."""
+
+    def __init__(self, node: ComposedNode, *, trust_all: bool = False) -> None:
+        self._node = node
+        self._backend = Backend(node)
+        self._callers = Callers(self._backend, trust_all=trust_all)
+        self._probes = Gateway(ComposedView(node))
+        self._scraping = Pacer(0.05)
+        self._scraped = HttpAnswer(503)
+        self._requests = 0
+        self.close = self._backend.close
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        path = scope["path"].removeprefix(scope.get("root_path", ""))
+        is_api, headers = path.startswith("/v1/"), dict(scope["headers"])
+        self._requests += is_api
+        try:
+            try:
+                result = await (
+                    self._api(path, scope, headers, receive) if is_api else self._other(path, scope, headers)
+                )
+            except FencepostError as error:
+                result = error_answer(error)
+            except Refusal as refusal:
+                result = refusal.answer
+            if callable(result):
+                await result(scope, receive, partial(self._send_with_state, send))
+                return
+            value, status, more = result if type(result) is Json else Json(result)
+            body = encode(value) + b"\n"
+            lines = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body)), *more]
+            await send({"type": "http.response.start", "status": status, "headers": lines + self._state()})
+            await send({"type": "http.response.body", "body": body})
+        finally:
+            self._requests -= is_api
+
+    async def _api(self, path: str, scope: Scope, headers: dict[bytes, bytes], receive: Receive) -> Any:
+        session = self._callers.session(scope, headers)
+        if self._requests > REQUESTS_MAX:
+            raise Busy(f"this node is answering {REQUESTS_MAX} HTTP requests", next_step="send fewer, or use /v1/batch")
+        if CONNECTION in scope:
+            scope[CONNECTION].trust()
+        operation, named = _route(scope["method"], path)
+        query = decode_query(scope["query_string"], operation.query)
+        data = await read_body(operation, headers, receive) if operation.method == "POST" else b""
+        return await operation.handler(Call(self._backend, session, operation, scope, headers, named, query, data))
+
+    async def _other(self, path: str, scope: Scope, headers: dict[bytes, bytes]) -> HttpAnswer:
+        if scope["method"] not in ("GET", "HEAD"):
+            raise _wrong_method(scope["method"], {"GET"})
+        prefix = quote(scope.get("root_path", ""))
+        if not path:  # The page's URLs are relative.
+            return HttpAnswer(307, headers=(("Location", f"{prefix}/"),))
+        if path == "/openapi.json" or path in page.assets():
+            self._callers.admit_to_files(scope, headers)
+            if path == "/openapi.json":
+                return _document(prefix)
+            return HttpAnswer(200, *page.assets()[path], tuple(page.HEADERS.items()))
+        if CONNECTION not in scope:  # A host application may be public.
+            self._callers.session(scope, headers)
+        if path == "/metrics":
+            return await self._scraping.run(partial(self._scrape, self._scraped))
+        return self._probes.answer(path)
+
+    def _scrape(self, outdated: HttpAnswer) -> HttpAnswer:
+        """Requests that waited together share one scrape."""
+        if self._scraped is outdated:
+            self._scraped = HttpAnswer(200, *scrape(self._node))
+        return self._scraped
+
+    def _state(self) -> list[tuple[bytes, bytes]]:
+        raft = self._node.raft
+        return [
+            (b"x-fencepost-node", raft.node_id.encode()),
+            (b"x-fencepost-index", b"%d" % self._node.applier.last_applied),
+            (b"x-fencepost-term", b"%d" % raft.current_term),
+            (b"x-fencepost-leader", raft.leader.encode()),
+            (b"cache-control", b"no-store"),
+        ]
+
+    async def _send_with_state(self, send: Send, message: Message) -> None:
+        if "status" in message:
+            message["headers"] = list(dict([*self._state(), *message["headers"]]).items())
+        await send(message)
+
+
+def _route(method: str, path: str) -> tuple[Operation, dict[str, str]]:
+    """The operation and its path parameters. Starlette's router would answer 404 and 405 in plain text."""
+    allowed = set()
+    for pattern, operation in _ROUTES:
+        if found := pattern.fullmatch(path):
+            if method == operation.method or (method == "HEAD" and operation.method == "GET"):
+                return operation, found.groupdict()
+            allowed.add(operation.method)
+    if allowed:
+        raise _wrong_method(method, allowed)
+    raise NotFound("no such route", next_step="see /openapi.json")
+
+
+def _wrong_method(method: str, allowed: set[str]) -> Refusal:
+    refusal = Refusal(405, "USAGE", f"{method} is not allowed")
+    methods = ", ".join(sorted(allowed)).replace("GET", "GET, HEAD")
+    refusal.answer = refusal.answer._replace(headers=(("Allow", methods),))
+    return refusal
+
+
+@lru_cache(maxsize=4)
+def _document(prefix: str) -> HttpAnswer:
+    return json_answer({**openapi.document(OPERATIONS), "servers": [{"url": prefix or "/"}]})
+
+
+class NodePort(HttpPort):
+    """The port ``node.http``."""
+
+    def __init__(self, node: ComposedNode) -> None:
+        self._app = NodeApp(node)
+        super().__init__(
+            node.configuration.node.http, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, tls=node.tls
+        )
+
+    async def close(self) -> None:
+        await super().close()
+        await self._app.close()

@@ -1,0 +1,145 @@
+"""The operations on the cluster: its state, its events and its leader."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import re
+from collections.abc import AsyncIterator
+from itertools import count
+from typing import Any
+
+from msgspec import Struct
+from starlette.responses import StreamingResponse
+
+from ...raft.core.errors import CommandInvalid, FencepostError
+from .backend import Session
+from .operations import Call, Input, Int64, Operation, encode, error_answer
+
+POLL_S = 0.25
+_POLLS_PER_KEEP_ALIVE = 12
+_EVENT_ID = re.compile(r"([0-9]{1,18})(?:-(\w+)-([0-9]{1,18}))?")
+"""The last log index, then the process and number of the last local event."""
+
+
+class Caller(Struct):
+    name: str
+    roles: list[str]
+
+
+class NodeStatus(Struct):
+    """A node's status, with further fields as in `fencepost status -o json`, or the reason that it is unknown."""
+
+    node_id: str
+    error: str = ""
+    role: str = ""
+    term: Int64 = 0
+    commit_index: Int64 = 0
+    applied_index: Int64 = 0
+
+
+class Cluster(Struct):
+    """The cluster as `node` sees it. `leader` is empty if it knows none."""
+
+    node: str
+    cluster_id: str
+    leader: str
+    term: Int64
+    index: Int64
+    caller: Caller
+    nodes: list[NodeStatus]
+
+
+class Events(Struct):
+    elections: list[dict[str, Any]]
+    activations: list[dict[str, Any]]
+    happened: list[dict[str, Any]]
+
+
+class Transfer(Input, frozen=True):
+    """The default `target` is the most up-to-date voter."""
+
+    target: str = ""
+
+
+class Leader(Struct):
+    leader: str
+    term: Int64
+
+
+async def get_cluster(call: Call) -> Any:
+    """Show the status of every member. Needs no leader."""
+    own, others = await call.session.read_all("status")
+    principal = call.session.principal
+    nodes = [
+        {"node_id": name, "error": body.message} if isinstance(body, FencepostError) else body
+        for name, body in sorted({**others, own["node_id"]: own}.items())
+    ]
+    return {
+        "node": own["node_id"],
+        **{name: own[name] for name in ("cluster_id", "leader", "term")},
+        "index": own["applied_index"],
+        "caller": Caller(principal.name or principal.kind, list(principal.roles)),
+        "nodes": nodes,
+    }
+
+
+async def transfer_leader(call: Call) -> Any:
+    """Transfer leadership."""
+    return await call.session.change("cluster.transfer_leader", await call.parameters())
+
+
+async def get_events(call: Call) -> Any:
+    """Follow elections, activations and this node's own events, as server-sent events.
+
+    With `Accept: application/json`, returns the recent events of all reachable nodes instead.
+    """
+    accept = call.headers.get(b"accept", b"")
+    if b"application/json" in accept and b"text/event-stream" not in accept:
+        own, others = await call.session.read_all("events")
+        bodies = [own, *(each for each in others.values() if isinstance(each, dict))]
+        happened = [event for body in bodies for event in body["happened"]]
+        return {**own, "happened": sorted(happened, key=lambda event: event["time_ns"])}
+    last = _EVENT_ID.fullmatch(call.headers.get(b"last-event-id", b"").decode("latin-1") or "0")
+    if last is None:
+        raise CommandInvalid("the Last-Event-ID is not the id of an event")
+    process = call.backend.node.identity.process
+    cursor = {"after_index": int(last[1]), "after_number": int(last[3]) if last[2] == process else 0}
+    first = await _new_events(call.session, process, cursor)  # A refusal needs its own status code.
+    stream = () if call.scope["method"] == "HEAD" else _stream(call.session, process, cursor, first)
+    return StreamingResponse(stream, media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
+
+
+async def _stream(session: Session, process: str, cursor: dict[str, int], first: bytes) -> AsyncIterator[bytes]:
+    """Each poll is authorized again, so revoking a credential ends its streams."""
+    yield b"retry: 1000\n\n" + first
+    try:
+        for polls in count(1):
+            await asyncio.sleep(POLL_S)
+            if (events := await _new_events(session, process, cursor)) or polls % _POLLS_PER_KEEP_ALIVE == 0:
+                yield events or b": keep-alive\n\n"
+    except FencepostError as error:
+        yield b"event: problem\ndata: " + error_answer(error).body + b"\n"
+
+
+async def _new_events(session: Session, process: str, cursor: dict[str, int]) -> bytes:
+    """Encode the events after ``cursor``, and advance it."""
+    body = await session.read("events", {**cursor, "consistency": "stale"})
+    logged = [{"event": "elected", **each} for each in body["elections"]]
+    logged += [{"event": "activated", **each} for each in body["activations"]]
+    logged.sort(key=lambda event: event["index"])
+    encoded = []
+    for event in heapq.merge(logged, body["happened"], key=lambda event: event["time_ns"]):
+        position = "number" if "number" in event else "index"
+        cursor[f"after_{position}"] = event[position]
+        event_id = f"{cursor['after_index']}-{process}-{cursor['after_number']}"
+        encoded.append(b"id: %s\ndata: %s\n\n" % (event_id.encode(), encode(event)))
+    return b"".join(encoded)
+
+
+_RESUME = {"Last-Event-ID": "Resume after this event, on any node."}
+OPERATIONS = (
+    Operation("GET", "/v1/cluster", get_cluster, Cluster),
+    Operation("POST", "/v1/cluster/transfer", transfer_leader, Leader, body=Transfer),
+    Operation("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),
+)

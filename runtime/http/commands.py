@@ -1,0 +1,343 @@
+"""The operations on commands."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Annotated, Any, Literal
+from urllib.parse import quote
+
+from msgspec import UNSET, Meta, Raw, Struct, field
+from starlette.responses import StreamingResponse
+
+from ...raft import values
+from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
+from ...raft.node.admin.queries import LIST_LIMIT_MAX
+from ...raft.outbox import codec
+from ...raft.outbox.operation import TERMINAL, OperationState
+from ...raft.ports import Answer, Wait
+from ...transport.http_messages import JSON, idempotency_key
+from ..operation_ids import new_operation_id
+from .operations import (
+    LINES,
+    Call,
+    Duration,
+    Input,
+    Int64,
+    Json,
+    Operation,
+    Problem,
+    Refusal,
+    decode,
+    encode,
+    error_answer,
+    seconds,
+    stored_value,
+)
+
+BATCH_LINES_MAX = 10_000
+_WINDOW = 256
+"""Lines of a batch that are in flight together."""
+_WAITS = {None: Wait.COMMITTED, **{each.name.lower(): each for each in Wait}}
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
+Time = Annotated[datetime, Meta(tz=True)]
+
+
+class Submission(Input, frozen=True):
+    """A command. Commands with the same resource and lane execute in order."""
+
+    resource: Name
+    effect: Name
+    payload: Annotated[Any, Meta(description="Any JSON value. Default: {}.")] = UNSET
+    lane: str | None = None
+    id: Annotated[str, Meta(description="The operation id. Takes the place of an Idempotency-Key.")] | None = None
+    not_before: Time | None = None
+    deadline: Time | None = None
+
+
+class SubmitQuery(Input, frozen=True):
+    wait: Annotated[Literal["accepted", "committed", "done"], Meta(description="Default: committed.")] | None = None
+    timeout: Duration = "30s"
+    generate_id: Annotated[bool, Meta(description="Generate missing ids. A retry is then a new command.")] = False
+
+
+class Receipt(Struct):
+    """The state of a submitted command. `replayed` means that its id was known."""
+
+    id: str
+    state: str
+    index: Int64
+    term: Int64
+    replayed: bool
+    result: Any
+    error: str | None
+
+
+class BatchLine(Struct, omit_defaults=True):
+    """The receipt or the problem of one input line, counted from 1."""
+
+    line: int
+    receipt: Receipt | None = None
+    problem: Problem | None = None
+
+
+class Token(Struct):
+    """A fencing token, as decimal strings."""
+
+    incarnation: str
+    term: str
+
+
+class CommandSummary(Struct):
+    id: str
+    resource: str
+    effect: str
+    lane: str | None
+    state: OperationState
+    index: Int64
+    term: Int64
+    attempt: int
+    failures: int
+    token: Token | None
+    submitted_ns: Int64
+    finished_ns: Int64 | None
+    result: Any
+    error: str | None
+
+
+class Transition(Struct):
+    index: Int64
+    time_ns: Int64
+    state: str
+    attempt: int
+    token: Token | None
+    note: str
+
+
+class Command(CommandSummary):
+    payload: Any
+    not_before_ns: Int64 | None
+    deadline_ns: Int64 | None
+    next_try_ns: Int64 | None
+    may_have_been_applied: bool
+    waiting_reason: str
+    history: list[Transition]
+
+
+class CommandList(Struct):
+    """A page may be short or empty. The list ends when `next_cursor` is null."""
+
+    commands: list[CommandSummary]
+    next_cursor: str | None
+
+
+class ReadQuery(Input, frozen=True):
+    consistency: Literal["linearizable", "stale"] = "linearizable"
+
+
+class ListQuery(ReadQuery, frozen=True):
+    state: tuple[OperationState, ...] = ()
+    resource: str | None = None
+    effect: str | None = None
+    lane: str | None = None
+    search: Annotated[str, Meta(description="A part of the id.")] | None = None
+    order: Literal["oldest", "newest"] = "oldest"
+    limit: Annotated[int, Meta(ge=1, le=LIST_LIMIT_MAX)] = 100
+    cursor: Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")] | None = None
+
+
+class Note(Input, frozen=True):
+    note: str = ""
+
+
+class Redrive(Note, frozen=True):
+    not_applied: Annotated[bool, Meta(description="You have checked that no attempt took effect.")] = False
+
+
+class Resolution(Input, frozen=True):
+    finding: Literal["done", "failed"] = field(name="as")
+    note: Annotated[str, Meta(min_length=1, description="Who checked, and how.")]
+    result: Any = UNSET
+
+
+class Decision(Struct):
+    """`definite` is false if a cancellation was only requested, because an attempt may be running."""
+
+    id: str
+    did: str
+    definite: bool
+    state: OperationState
+    attempt: int
+    error: str | None
+
+
+async def submit_command(call: Call) -> Any:
+    """Submit a command.
+
+    200 if it has finished, successfully or not, otherwise 202. A key that belongs to another command gives 422.
+    A repeat while this node is still answering the first request gives 409, or joins it if `wait` is given.
+    """
+    query: SubmitQuery = call.query
+    command = await call.parse(partial(_command, _key(call), query.generate_id), call.data)
+    operation_id, in_flight = command.operation_id, call.backend.in_flight
+    first = in_flight.setdefault(operation_id, (call.session, command))
+    if first[1] is not command and query.wait is None and first == (call.session, command):
+        raise Refusal(409, Busy.code, f"{operation_id!r} is in flight", "retry, or join it with ?wait=done", "retry")
+    try:
+        answer = await call.session.submit(command, _WAITS[query.wait], seconds(query.timeout))
+    except FencepostError as error:
+        return error_answer(error, id=operation_id)
+    finally:
+        if first[1] is command:
+            del in_flight[operation_id]
+    location = (b"location", f"{quote(call.scope.get('root_path', ''))}/v1/commands/{quote(operation_id, '')}".encode())
+    headers = (location, (b"idempotent-replayed", b"true")) if answer.replayed else (location,)
+    return Json(_receipt(command, answer), 200 if answer.state in TERMINAL else 202, headers)
+
+
+def _key(call: Call) -> str | None:
+    header = call.headers.get(b"idempotency-key")
+    try:
+        return None if header is None else idempotency_key(header.decode())
+    except UnicodeDecodeError:
+        raise CommandInvalid("the Idempotency-Key is not UTF-8") from None
+
+
+def _command(key: str | None, generate_id: bool, data: bytes, default_id: str | None = None) -> codec.Command:
+    given = decode(data, Submission)
+    if key is None:
+        key = given.id if given.id is not None else default_id or (new_operation_id() if generate_id else None)
+    elif given.id not in (None, key):
+        raise CommandInvalid("the id in the body differs from the Idempotency-Key")
+    if key is None:
+        raise CommandInvalid(
+            'a command needs an Idempotency-Key header or an "id", so that it can be retried safely',
+            next_step="send a unique one, or use ?generate_id=true and never retry",
+        )
+    payload = b"{}" if given.payload is UNSET else values.encode(given.payload)
+    times = _time_ns(given.not_before), _time_ns(given.deadline)
+    return codec.Command(key, given.resource, given.effect, given.lane or "", payload, *times)
+
+
+def _time_ns(moment: datetime | None) -> int:
+    if moment is None:
+        return 0
+    time_ns = (moment - _EPOCH) // timedelta(microseconds=1) * 1000
+    if not 0 < time_ns < codec.TIME_NS_MAX:
+        raise CommandInvalid(f"{moment.isoformat()} is not after 1970, or too far in the future")
+    return time_ns
+
+
+def _receipt(command: codec.Command, answer: Answer) -> Receipt:
+    _, _, index, term, replayed, state, result, _, error = answer
+    return Receipt(command.operation_id, state, index, term, replayed, stored_value(result), error or None)
+
+
+async def submit_batch(call: Call) -> StreamingResponse:
+    """Submit one command per line.
+
+    Each line has its own `id`, or gets KEY-LINE from the Idempotency-Key. The response has one line for each, in order.
+    A batch is not atomic. It is safe to send again.
+    """
+    data = call.data.removeprefix(b"\xef\xbb\xbf").rstrip()
+    if data.count(b"\n") >= BATCH_LINES_MAX:
+        raise TooLarge(f"a batch has at most {BATCH_LINES_MAX} lines", next_step="split it")
+    return StreamingResponse(_batch(call, data, _key(call), seconds(call.query.timeout)), media_type=LINES)
+
+
+async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> AsyncIterator[bytes]:
+    stopped: FencepostError | None = None
+
+    def parse(first: int, window: bytes) -> dict[int, codec.Command | CommandInvalid]:
+        found: dict[int, codec.Command | CommandInvalid] = {}
+        for number, line in enumerate(window.split(b"\n"), first):
+            try:
+                if line.strip():
+                    found[number] = _command(None, call.query.generate_id, line, f"{key}-{number}" if key else None)
+            except CommandInvalid as error:
+                found[number] = error
+        return found
+
+    async def submit(number: int, command: codec.Command | FencepostError, skip: FencepostError | None) -> Any:
+        nonlocal stopped
+        if isinstance(command, FencepostError):
+            return _failed_line(number, command)
+        if skip is not None:
+            return _failed_line(number, skip, id=command.operation_id)
+        try:
+            answer = await call.session.submit(command, _WAITS[call.query.wait], timeout_s)
+        except FencepostError as error:
+            if error.outcome is not Outcome.REFUSED:
+                # Later windows could overtake this line in its lane, and each would wait for the timeout.
+                stopped = stopped or Busy(f"not sent, because line {number} ended with {error.code}")
+            return _failed_line(number, error, id=command.operation_id)
+        return BatchLine(number, _receipt(command, answer))
+
+    lines = data.split(b"\n")
+    for start in range(0, len(lines), _WINDOW):
+        async with call.backend.batch_windows:
+            commands = await call.parse(partial(parse, start + 1), b"\n".join(lines[start : start + _WINDOW]))
+            results = await asyncio.gather(*(submit(*each, stopped) for each in commands.items()))
+        yield b"".join([encode(each) + b"\n" for each in results])
+
+
+def _failed_line(number: int, error: FencepostError, **more: str) -> dict[str, Any]:
+    return {"line": number, "problem": Raw(error_answer(error, **more).body.rstrip())}
+
+
+async def list_commands(call: Call) -> Any:
+    """List commands."""
+    parameters = await call.parameters()
+    parameters["states"] = [each.value for each in parameters.pop("state")]
+    parameters["after_index"] = int(parameters.pop("cursor") or 0)
+    page = await call.session.read("command.list", parameters)
+    cursor = page.pop("next_after")
+    return {**page, "next_cursor": str(cursor) if cursor else None}
+
+
+async def get_command(call: Call) -> Any:
+    """Show a command with its history."""
+    body = await call.session.read("command.get", await call.parameters())
+    return {**body, "payload": stored_value(body["payload"].encode())}
+
+
+async def cancel_command(call: Call) -> Any:
+    """Cancel a command that has not finished."""
+    return await call.session.change("command.cancel", await call.parameters())
+
+
+async def redrive_command(call: Call) -> Any:
+    """Retry a dead letter."""
+    return await call.session.change("command.redrive", await call.parameters())
+
+
+async def discard_command(call: Call) -> Any:
+    """Discard a dead letter permanently."""
+    return await call.session.change("command.discard", await call.parameters())
+
+
+async def resolve_command(call: Call) -> Any:
+    """Record the outcome of a command in doubt."""
+    parameters = await call.parameters()
+    if (result := parameters.pop("result")) not in (UNSET, None):
+        parameters["result"] = await call.parse(lambda _: values.encode(result), call.data)
+    return await call.session.change("command.resolve", parameters)
+
+
+_KEY = {"Idempotency-Key": "The operation id. Required unless the command has an id, or generate_id is set."}
+_PREFIX = {"Idempotency-Key": "The prefix of the ids of lines that have none."}
+SUBMIT = Operation("POST", "/v1/commands", submit_command, Receipt, SubmitQuery, Submission, JSON, _KEY, (200, 202))
+OPERATIONS = (
+    SUBMIT,
+    Operation("GET", "/v1/commands", list_commands, CommandList, ListQuery),
+    Operation("POST", "/v1/batch", submit_batch, BatchLine, SubmitQuery, Submission, LINES, _PREFIX),
+    Operation("POST", "/v1/commands/{id}/cancel", cancel_command, Decision, body=Note),
+    Operation("POST", "/v1/commands/{id}/redrive", redrive_command, Decision, body=Redrive),
+    Operation("POST", "/v1/commands/{id}/discard", discard_command, Decision, body=Note),
+    Operation("POST", "/v1/commands/{id}/resolve", resolve_command, Decision, body=Resolution),
+    Operation("GET", "/v1/commands/{id}", get_command, Command, ReadQuery),
+)

@@ -1,0 +1,187 @@
+"""What the API's operations share: their declaration, the decoding of requests and the encoding of responses."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Annotated, Any, NamedTuple, TypeVar, get_origin
+from urllib.parse import parse_qs
+
+import msgspec
+from msgspec import Meta, Struct
+from starlette.requests import ClientDisconnect
+from starlette.types import Receive, Scope
+
+from ...raft import values
+from ...raft.core.errors import CommandInvalid, FencepostError, Outcome
+from ...raft.node.admin.calls import TIMEOUT_MAX_S
+from ...resources.common.settings import parse_duration
+from ...transport.http_messages import JSON, HttpAnswer, problem, problem_of
+from .backend import Backend, Session
+
+T = TypeVar("T")
+
+BODY_BYTES_MAX = 4 << 20
+_INLINE_BYTES = 1 << 10
+_ON_LOOP_BYTES = 32 << 10
+"""Larger bodies are parsed on a thread: a megabyte of numbers takes longer than a heartbeat."""
+
+LINES = "application/x-ndjson"
+_MEDIA_TYPES = {JSON: (JSON,), LINES: (LINES, "application/jsonl")}
+_STATUS_OF_CODE = {
+    "INTERNAL": 500, "UNAUTHENTICATED": 401, "TOO_LARGE": 413, "OPERATION_ID_REUSED": 422, "OPERATION_ID_EXPIRED": 422,
+    "TRANSFER_REFUSED": 409, "SCOPE_HELD": 409, "LEASE_LOST": 409,
+}  # fmt: skip
+_STATUS_OF_EXIT_CODE = {2: 400, 3: 503, 4: 503, 5: 504, 6: 409, 7: 404, 9: 403}
+_HEADERS_OF_STATUS = {401: (("WWW-Authenticate", 'Bearer realm="fencepost"'),), 503: (("Retry-After", "1"),)}
+
+Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
+Duration = Annotated[str, Meta(pattern=r"^[0-9]{1,7}(\.[0-9]{1,3})?(ms|s|m|h)$", description="Such as 500ms or 30s.")]
+
+
+class Input(Struct, forbid_unknown_fields=True, frozen=True):
+    """A query string or request body."""
+
+
+class Problem(Struct):
+    """An error (RFC 9457). `fencepost explain CODE` describes its code."""
+
+    type: str
+    title: str
+    status: int
+    detail: str
+    code: str
+    outcome: Outcome = Outcome.UNKNOWN
+    next: str = ""
+
+
+class Refusal(Exception):
+    """An error that exists only in HTTP. Nothing was executed."""
+
+    def __init__(self, status: int, code: str, detail: str, next_step: str = "", outcome: str = "refused") -> None:
+        self.answer = problem(status, code, detail, outcome=outcome, next=next_step)
+
+
+def error_answer(error: FencepostError, **more: Any) -> HttpAnswer:
+    status = _STATUS_OF_CODE.get(error.code) or _STATUS_OF_EXIT_CODE.get(error.exit_code, 500)
+    return problem_of(error, status, **more)._replace(headers=_HEADERS_OF_STATUS.get(status, ()))
+
+
+class Json(NamedTuple):
+    """A result with its own status or headers."""
+
+    body: Any
+    status: int = 200
+    headers: tuple[tuple[bytes, bytes], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """One route. Requests are validated, and the OpenAPI document is generated, from the same types."""
+
+    method: str
+    path: str
+    handler: Callable[[Call], Awaitable[Any]]
+    """Returns a dict, :class:`Json` or an ASGI response. Its name and docstring are published."""
+    returns: Any
+    query: type[Input] = Input
+    body: type[Input] | None = None
+    media_type: str = JSON
+    headers: Mapping[str, str] | None = None
+    """Request headers and their descriptions."""
+    statuses: tuple[int, ...] = (200,)
+    streams: bool = False
+    """It can also respond with server-sent events."""
+
+
+@dataclass(slots=True)
+class Call:
+    """One authenticated request."""
+
+    backend: Backend
+    session: Session
+    operation: Operation
+    scope: Scope
+    headers: dict[bytes, bytes]
+    path: dict[str, str]
+    query: Any
+    data: bytes
+
+    async def parse(self, parser: Callable[[bytes], T], data: bytes) -> T:
+        if len(data) <= _INLINE_BYTES:
+            return parser(data)
+        return await self.backend.parsing.run(lambda: parser(data), on_thread=len(data) > _ON_LOOP_BYTES)
+
+    async def parameters(self) -> dict[str, Any]:
+        """The fields of the path, query and body, under their published names."""
+        body = await self.parse(lambda data: decode(data or b"{}", self.operation.body or Input), self.data)
+        found = dict[str, Any](self.path)
+        for each in (self.query, body):
+            found.update(zip(each.__struct_encode_fields__, msgspec.structs.astuple(each), strict=True))
+        return found
+
+
+async def read_body(operation: Operation, headers: dict[bytes, bytes], receive: Receive) -> bytes:
+    parts, size, more = [], 0, True
+    while more:
+        message = await receive()
+        if message["type"] != "http.request":
+            raise ClientDisconnect
+        parts.append(message.get("body", b""))
+        size, more = size + len(parts[-1]), message.get("more_body", False)
+        if size > BODY_BYTES_MAX:
+            raise Refusal(413, "TOO_LARGE", f"the body is longer than {BODY_BYTES_MAX} bytes")
+    # A browser sends these types to another origin only after a preflight, which is never granted.
+    given = headers.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
+    if (size or given) and given not in _MEDIA_TYPES[operation.media_type]:
+        hint = "send JSON lines to /v1/batch" if given in _MEDIA_TYPES[LINES] else ""
+        raise Refusal(415, "USAGE", f"the Content-Type must be {operation.media_type}", hint)
+    return b"".join(parts)
+
+
+def decode(data: bytes, model: type[T]) -> T:
+    try:
+        return msgspec.convert(values.parse(data, unique_keys=True), model)
+    except (values.InvalidValue, msgspec.ValidationError) as error:
+        raise CommandInvalid(f"invalid body: {str(error)[:500]}", next_step=_fields(model)) from None
+
+
+@lru_cache(maxsize=128)
+def decode_query(query: bytes, model: Any) -> Any:
+    lists = {each.encode_name for each in msgspec.structs.fields(model) if get_origin(each.type) is tuple}
+    try:
+        given = parse_qs(query.decode(), keep_blank_values=True, errors="strict", max_num_fields=100)
+        fields = {name: each if name in lists or len(each) > 1 else each[0] for name, each in given.items()}
+        return msgspec.convert(fields, model, strict=False)
+    except (ValueError, msgspec.ValidationError) as error:
+        raise CommandInvalid(f"invalid query: {error}", next_step=_fields(model)) from None
+
+
+def _fields(model: Any) -> str:
+    return f"accepted fields: {', '.join(model.__struct_encode_fields__) or 'none'}; see /openapi.json"
+
+
+@lru_cache(maxsize=128)
+def seconds(duration: str) -> float:
+    found = parse_duration(duration) / 1e9
+    if not 0 < found <= TIMEOUT_MAX_S:
+        raise CommandInvalid(f"{duration} must be above 0 and at most {TIMEOUT_MAX_S:g}s")
+    return found
+
+
+def stored_value(data: bytes) -> Any:
+    """A stored payload or result for :func:`encode`: its JSON without parsing any number, or else its text."""
+    try:
+        return msgspec.Raw(msgspec.json.format(data.decode(), indent=-1)) if data else None
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return data.decode("utf-8", "backslashreplace")
+
+
+def _exact(number: object) -> msgspec.Raw:
+    if not isinstance(number, values.ExactNumber):
+        raise TypeError(f"{type(number).__name__} is not JSON")
+    return msgspec.Raw(str(number))
+
+
+encode = msgspec.json.Encoder(enc_hook=_exact, decimal_format="number").encode

@@ -1,0 +1,34 @@
+"""Limits the share of the node's time that expensive requests take, so that Raft keeps running."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+_BURST_S = 0.005
+
+
+class Pacer:
+    """Runs functions in order of arrival, with pauses that keep their processor time below ``share``."""
+
+    def __init__(self, share: float) -> None:
+        self._share = share
+        self._lock = asyncio.Lock()
+        self._free_at = 0.0
+
+    async def run(self, work: Callable[[], T], *, on_thread: bool = False) -> T:
+        async with self._lock:
+            if (pause_s := self._free_at - time.monotonic()) > _BURST_S:
+                await asyncio.sleep(pause_s)
+            return await asyncio.to_thread(self._timed, work) if on_thread else self._timed(work)
+
+    def _timed(self, work: Callable[[], T]) -> T:
+        start, used = max(self._free_at, time.monotonic()), time.thread_time()
+        try:
+            return work()
+        finally:
+            self._free_at = start + (time.thread_time() - used) / self._share
