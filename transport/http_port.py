@@ -38,7 +38,7 @@ IDLE_TIMEOUT_S = 60.0
 LINGER_S = 2.0
 """How long input is discarded after a rejection. Closing at once could reset the connection and lose the response."""
 SWEEP_S = 0.5
-UNTRUSTED_PER_S = 500
+UNTRUSTED_RATE_MAX = 500
 """Reads per second from all connections that the application has not trusted."""
 
 _NEWCOMERS = 32
@@ -420,7 +420,7 @@ class HttpPort(Acceptor):
     def _release(self) -> None:
         loop = asyncio.get_running_loop()
         before, self._allowance_at = self._allowance_at, loop.time()
-        self.allowance = min(self.allowance + (self._allowance_at - before) * UNTRUSTED_PER_S, UNTRUSTED_PER_S / 4)
+        self.allowance = min(self.allowance + (self._allowance_at - before) * UNTRUSTED_RATE_MAX, UNTRUSTED_RATE_MAX / 4)
         while self._throttled and self.allowance >= 1:
             self.allowance -= 1
             self._throttled.popleft().take_turn()

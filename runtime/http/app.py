@@ -13,7 +13,7 @@ from ...raft.core.errors import Busy, FencepostError, NotFound
 from ...transport.gateway import Gateway
 from ...transport.http_messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http_port import HttpPort
-from . import cluster, commands, openapi, page
+from . import cluster, commands, openapi, page, scopes
 from .backend import Backend
 from .callers import Callers
 from .metrics import scrape
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 REQUESTS_MAX = 288
 """API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
 
-OPERATIONS = (*commands.OPERATIONS, *cluster.OPERATIONS)
+OPERATIONS = (*commands.OPERATIONS, *cluster.OPERATIONS, *scopes.OPERATIONS)
 _ROUTES = [(compile_path(each.path.replace("}", ":path}"))[0], each) for each in OPERATIONS]
 """Ids and names may contain slashes."""
 

@@ -319,7 +319,7 @@ async def test_untrusted_connections_wait_and_are_evicted_while_a_trusted_one_is
         server.app = app
         writer.write(GET)
         await read_answer(reader)
-        monkeypatch.setattr(http_port, "UNTRUSTED_PER_S", 0)
+        monkeypatch.setattr(http_port, "UNTRUSTED_RATE_MAX", 0)
         for _ in range(10):
             async with connected(server) as (_, stranger):
                 stranger.write(GET.replace(b"/b", b"/stranger"))

@@ -1,0 +1,108 @@
+"""Single submissions over HTTP beside puts through etcd's JSON gateway, in one run.
+
+    python -m benchmarks.http [--rounds 3] [--requests 20000] [--connections 64]
+
+Three fresh processes of each system, every write synced, values of 200 bytes, `h2load --h1` against the leader.
+Each submission is a new command and is answered once committed. The leader meanwhile executes them on SQLite,
+where they are counted afterwards.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import base64
+import json
+import os
+import re
+import sqlite3
+import statistics
+import subprocess
+import tempfile
+import urllib.request
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from benchmarks import etcd
+from benchmarks.compare import LEDGER, VALUE_BYTES
+from benchmarks.rounds import alternate, machine
+from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, until
+
+
+def h2load(folder: Path, url: str, body: Any, requests: int, connections: int) -> float:
+    """Requests per second. Every response must be a success."""
+    (folder / "body.json").write_text(json.dumps(body))
+    command = ["h2load", "--h1", f"-n{requests}", f"-c{connections}", "-dbody.json", "-Hcontent-type: application/json"]
+    output = subprocess.run([*command, url], cwd=folder, check=True, capture_output=True, text=True, timeout=300).stdout
+    rate = re.search(r"finished in \S+ ([0-9.]+) req/s", output)
+    if rate is None or f"status codes: {requests} 2xx" not in output:
+        raise RuntimeError(f"not every request succeeded:\n{output}")
+    return float(rate[1])
+
+
+async def measure_fencepost(folder: Path, requests: int, connections: int) -> float:
+    async with LocalCluster(folder, definitions=LEDGER) as cluster:
+        addresses = free_peer_addresses(cluster.nodes)
+        for node, address in addresses.items():
+            file = folder / f"{node}.toml"
+            file.write_text(file.read_text().replace("[node]\n", f'[node]\nhttp = "{address}"\n'))
+        cluster.start()
+        # h2load cannot vary a header, so the node generates the ids.
+        url = f"http://{addresses[(await cluster.ready())['node_id']]}/v1/commands?generate_id=true"
+        payload = {"account": "a" * (VALUE_BYTES - len('{"account":"","cents":1}')), "cents": 1}
+        body = {"resource": "ledger", "effect": "credit", "payload": payload}
+        rate = await asyncio.to_thread(h2load, folder, url, body, requests, connections)
+
+        async def all_executed() -> bool:
+            with closing(sqlite3.connect(folder / "ledger.db")) as database:
+                return bool(database.execute("SELECT count(*) FROM entries").fetchone() == (requests,))
+
+        await until(all_executed, within_s=60, what=f"exactly {requests} rows in the ledger")
+        return rate
+
+
+async def measure_etcd(folder: Path, requests: int, connections: int) -> float:
+    key, value = (base64.b64encode(b"x" * size).decode() for size in (etcd.KEY_BYTES, VALUE_BYTES))
+
+    def measure() -> float:
+        with etcd.running(folder / "etcd", VALUE_BYTES) as peer:
+            url = f"http://{peer.leader}/v3/kv"
+            rate = h2load(folder, f"{url}/put", {"key": key, "value": value}, requests, connections)
+            with urllib.request.urlopen(f"{url}/range", json.dumps({"key": key}).encode(), timeout=10) as answer:
+                if (puts := int(json.load(answer)["kvs"][0]["version"])) != requests:
+                    raise RuntimeError(f"etcd stored {puts} of {requests} puts")
+            return rate
+
+    return await asyncio.to_thread(measure)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--requests", type=int, default=20_000)
+    parser.add_argument("--connections", type=int, default=64)
+    arguments = parser.parse_args()
+    if etcd.missing():
+        print("HTTP is not measured. To have it:  " + "  &&  ".join(etcd.missing()))
+        return
+
+    async def run(measure: Any) -> tuple[float, float]:
+        before = sum(os.times()[2:4])
+        with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
+            rate = await measure(Path(folder), arguments.requests, arguments.connections)
+        return rate, sum(os.times()[2:4]) - before
+
+    print(machine())
+    contenders = {"fencepost": partial(run, measure_fencepost), "etcd": partial(run, measure_etcd)}
+    medians = {}
+    for name, results in asyncio.run(alternate(contenders, arguments.rounds)).items():
+        medians[name], processor_s = map(statistics.median, zip(*results, strict=True))
+        rates = " ".join(f"{rate:,.0f}" for rate, _ in results)
+        print(f"{name:<10} {medians[name]:>7,.0f}/s  ({rates})  {processor_s:.1f} s of CPU including start-up")
+    print(f"{medians['fencepost'] / medians['etcd']:.2f} x etcd at {arguments.connections} connections")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,150 @@
+"""The operations on scopes. No node keeps state for a holder, so each request may go to any of them."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import secrets
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta, Struct
+
+from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, Standing
+from ...raft.core.errors import Busy, LeaseLost, ScopeHeld
+from ...raft.node.leases.scope_calls import PAGE, PAGE_MAX
+from .commands import ReadQuery
+from .operations import Call, Input, Int64, Json, Operation
+
+
+class Scope(Struct):
+    scope: str
+    state: str
+    holder: str | None
+    token: str | None
+    ttl_s: float | None
+    since_ns: Int64 | None
+    expires_in_s: float | None
+    waiters: int
+    checkpoint_bytes: int
+
+
+class ScopeDetail(Scope):
+    queue: list[str]
+
+
+class ScopeList(Struct):
+    scopes: list[Scope]
+    next_cursor: str | None
+    held: int
+    waiters: int
+
+
+class ScopeQuery(ReadQuery, frozen=True):
+    prefix: str | None = None
+    limit: Annotated[int, Meta(ge=1, le=PAGE_MAX)] = PAGE
+    cursor: str | None = None
+
+
+class Resign(Input, frozen=True):
+    """With `token`, only that grant resigns."""
+
+    token: str | None = None
+
+
+class Resigned(Struct):
+    scope: str
+    holder: str
+    token: str
+
+
+class Acquire(Input, frozen=True):
+    ttl_s: Annotated[float, Meta(ge=TTL_MIN_S, le=TTL_MAX_S)] = 10.0
+    holder: Annotated[str, Meta(min_length=1, max_length=NAME_BYTES_MAX, description="A label.")] = "http"
+    queue: Annotated[bool, Meta(description="Wait in line if the scope is held.")] = False
+
+
+class LeaseSecret(Input, frozen=True):
+    lease: Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
+
+
+class Lease(Struct):
+    """`lease` is the secret for renewal and release. `token` is the fencing token, while the scope is held."""
+
+    scope: str
+    lease: str
+    state: Literal["held", "waiting", "released"]
+    token: str | None
+
+
+async def list_scopes(call: Call) -> Any:
+    """List scopes."""
+    page = await call.session.read("scope.list", {**await call.parameters(), "after": call.query.cursor})
+    page["next_cursor"] = page.pop("next")
+    return page
+
+
+async def get_scope(call: Call) -> Any:
+    """Show a scope and its queue."""
+    return await call.session.read("scope.get", await call.parameters())
+
+
+async def resign_scope(call: Call) -> Any:
+    """Stop renewing the current holder's lease."""
+    return await call.session.change("scope.resign", await call.parameters())
+
+
+async def acquire_scope(call: Call) -> Json:
+    """Acquire a scope.
+
+    200 with a token, 202 if queued, or 409 SCOPE_HELD. The lease lasts `ttl_s` from when you sent the request.
+    """
+    given = {**await call.parameters(), "lease": secrets.token_hex(16)}
+    wanted = [0, given["scope"], math.ceil(given["ttl_s"] * 1000), given["holder"], given["queue"]]
+    standing, token = await _lease_call(call, "lease.grant", given, wanted)
+    if standing == Standing.FULL:
+        raise Busy(token)
+    if standing == Standing.GONE:
+        raise ScopeHeld(f"scope {given['scope']!r} is held", next_step='retry, or wait in line with "queue": true')
+    return _lease(given, standing, token)
+
+
+async def renew_scope(call: Call) -> Json:
+    """Renew a lease, whether it holds the scope or is queued.
+
+    200 with the token, 202 while queued, or 409 LEASE_LOST: stop working, then release it.
+    """
+    given = await call.parameters()
+    # The leader reports only what differs from the token it is sent, and "?" always differs.
+    return _lease(given, *await _lease_call(call, "lease.keep_alive", given, [0, "?"]))
+
+
+async def release_scope(call: Call) -> Lease:
+    """Release a scope, or leave its queue. Safe to repeat."""
+    given = await call.parameters()
+    await _lease_call(call, "lease.revoke", given, 0)
+    return Lease(given["scope"], given["lease"], "released", None)
+
+
+async def _lease_call(call: Call, method: str, given: dict[str, Any], lease: Any) -> tuple[str, str]:
+    """Returns standing and token. Each lease is number 0 of its own session, which is bound to its scope."""
+    session = hashlib.sha256((given["lease"] + given["scope"]).encode()).digest()
+    reply = await call.session.change(method, {"session": session, "leases": [lease]}, idempotent=True)
+    return next(((standing, token) for _, standing, token, _ in reply.get("leases", ())), (Standing.GONE, ""))
+
+
+def _lease(given: dict[str, Any], standing: str, token: str) -> Json:
+    if standing not in (Standing.HELD, Standing.WAITING):
+        why = "was asked to resign" if standing == Standing.RESIGNED else "has expired or was released"
+        raise LeaseLost(f"the lease on {given['scope']!r} {why}", next_step="stop working, release it, acquire again")
+    lease = Lease(given["scope"], given["lease"], "held" if token else "waiting", token or None)
+    return Json(lease, 200 if token else 202)
+
+
+OPERATIONS = (
+    Operation("GET", "/v1/scopes", list_scopes, ScopeList, ScopeQuery),
+    Operation("POST", "/v1/scopes/{scope}/acquire", acquire_scope, Lease, body=Acquire, statuses=(200, 202)),
+    Operation("POST", "/v1/scopes/{scope}/renew", renew_scope, Lease, body=LeaseSecret, statuses=(200, 202)),
+    Operation("POST", "/v1/scopes/{scope}/release", release_scope, Lease, body=LeaseSecret),
+    Operation("POST", "/v1/scopes/{scope}/resign", resign_scope, Resigned, body=Resign),
+    Operation("GET", "/v1/scopes/{scope}", get_scope, ScopeDetail, ReadQuery),
+)
