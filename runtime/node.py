@@ -50,6 +50,8 @@ class ComposedNode(AssembledNode):
     ) -> None:
         self.configuration = configuration
         self._closed_resources: set[str] = set()
+        self.closers: list[Callable[[], Any]] = []
+        """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
         parts = parts or Parts()
         event_loop = asyncio.get_running_loop()
@@ -79,9 +81,9 @@ class ComposedNode(AssembledNode):
                 self.gate.on_change = self.tls.recheck
             self.gateway = None
             if configuration.node.http:
-                from .http.view import make_gateway  # Only a node with an HTTP address loads the metrics library.
+                from .http.app import NodePort  # Only a node with an HTTP address loads the HTTP libraries.
 
-                self.gateway = make_gateway(configuration.node.http, self)
+                self.gateway = NodePort(self)
             self._listener = ClientListener(
                 configuration.node.client,
                 self.service,
@@ -145,6 +147,7 @@ class ComposedNode(AssembledNode):
         self.loop.stop()
         for close in (
             *(() if self.gateway is None else (self.gateway.close,)),
+            *self.closers,
             self._listener.close,
             self.transport.close,
             *(() if self.tls is None else (self.tls.close,)),

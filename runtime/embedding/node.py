@@ -337,6 +337,16 @@ class Node(Generic[C, R]):
         body = await self._alive.connection.call("cluster.transfer_leader", {"target": target, "timeout_s": TIMEOUT_S})
         return str(body["leader"])
 
+    def asgi(self, *, insecure: bool = False) -> Callable[[Any, Any, Any], Any]:
+        """The HTTP API and status page as an ASGI application, to mount under any prefix (docs/http.md).
+
+        It answers 503 while the node is not running. Callers beyond loopback need a token. With ``insecure``, all
+        callers have every right, so your application must authenticate them.
+        """
+        from .asgi import MountedApp  # Loads the HTTP libraries.
+
+        return MountedApp(lambda: (self._life, self._home), trust_all=insecure)
+
     @property
     def status(self) -> NodeStatus:
         """This node's current view of itself and the cluster."""

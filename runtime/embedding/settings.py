@@ -39,7 +39,7 @@ class NodeSettings:
     client: str
     """Address for clients and forwarded proposals."""
     http: str = ""
-    """Address for `/livez`, `/readyz`, `/leader` and `/metrics`; empty to disable."""
+    """Address for the HTTP API, status page, probes and metrics; empty to disable."""
     peers: Mapping[str, str] = field(default_factory=dict)
     """The ``peer`` address of every other node, by node id."""
     join: bool = False

@@ -14,6 +14,7 @@ WORDS_MAX = {
     "docs/guarantees.md": 1_500,
     "docs/lifecycle.md": 1_200,
     "docs/resources/*.md": 700,
+    "docs/http.md": 700,
     "docs/python.md": 1_500,
     "docs/embedding.md": 1_500,
     "docs/testing.md": 1_500,
