@@ -39,6 +39,9 @@ _SCHEMA = (
         one INTEGER PRIMARY KEY CHECK (one = 1),
         incarnation INTEGER NOT NULL, term INTEGER NOT NULL, holder TEXT NOT NULL, accepted_ns INTEGER NOT NULL
     )""",
+    """CREATE TABLE IF NOT EXISTS proxy_scopes (
+        scope TEXT PRIMARY KEY, incarnation INTEGER NOT NULL, log_index INTEGER NOT NULL
+    ) WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS proxy_operations (
         operation_id TEXT PRIMARY KEY,
         digest BLOB NOT NULL, state TEXT NOT NULL,
@@ -80,6 +83,8 @@ class Bearer(NamedTuple):
     cluster: str
     token: FencingToken
     holder: str
+    scope: str = ""
+    """Empty for the outbox's executor. Each scope has its own fence, and its name stands in for the holder."""
 
 
 class Marks:
@@ -165,7 +170,7 @@ class Marks:
 
     def claim(self, bearer: Bearer, now_ns: int) -> StoredFence | None:
         """Raise the fence and return the previous one. Raises :class:`FenceError`."""
-        stored = self._fence()
+        stored = self._fence(bearer.scope)
         self._pass(stored, bearer, now_ns, strictly=True)
         return stored
 
@@ -177,7 +182,7 @@ class Marks:
         Returns None if the request is to be sent, otherwise its stored response or the state that prevents sending.
         Raises :class:`FenceError` or :class:`OperationIdReused`, and then marks nothing.
         """
-        self._pass(self._fence(), bearer, now_ns, strictly=self.mode is FenceMode.ENFORCE)
+        self._pass(self._fence(bearer.scope), bearer, now_ns, strictly=self.mode is FenceMode.ENFORCE)
         row = self._connection.execute(
             "SELECT digest, state, first_ns, status, headers, body FROM proxy_operations WHERE operation_id = ?",
             (operation_id,),
@@ -269,8 +274,12 @@ class Marks:
 
     # -- inside ----------------------------------------------------------------------------------------
 
-    def _fence(self) -> StoredFence | None:
-        row = self._connection.execute("SELECT incarnation, term, holder FROM proxy_fence").fetchone()
+    def _fence(self, scope: str = "") -> StoredFence | None:
+        execute = self._connection.execute
+        if scope:
+            row = execute("SELECT incarnation, log_index, scope FROM proxy_scopes WHERE scope = ?", (scope,)).fetchone()
+        else:
+            row = execute("SELECT incarnation, term, holder FROM proxy_fence").fetchone()
         if row is None:
             return None
         return StoredFence(self._resource, self._cluster, FencingToken(row[0], row[1]), row[2])
@@ -285,7 +294,11 @@ class Marks:
                 raise
             self._connection.execute("UPDATE proxy SET would_reject = would_reject + 1")
             return
-        if rises:
+        if rises and bearer.scope:
+            self._connection.execute(
+                "INSERT OR REPLACE INTO proxy_scopes VALUES (?, ?, ?)", (bearer.scope, *bearer.token)
+            )
+        elif rises:
             self._connection.execute(
                 "INSERT OR REPLACE INTO proxy_fence VALUES (1, ?, ?, ?, ?)", (*bearer.token, bearer.holder, now_ns)
             )

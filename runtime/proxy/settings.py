@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,12 +18,16 @@ from ...resources.common.settings import (
     PATH,
     TEXT,
     Document,
+    Kind,
     choice,
+    parse_name,
     read_file_text,
     setting,
     size,
 )
 from ...resources.common.shared_settings import VARIABLE
+
+_CLUSTER = Kind("name", lambda value, _: value if re.fullmatch("etcd:[0-9]+", str(value)) else parse_name(value))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +38,7 @@ class ProxySettings:
     upstream: str = setting("upstream", TEXT, "https://host/path of the API; every path is added to it")
     # A field specifier, and no value that instances would share.
     fence: Path = setting("fence", PATH, "the SQLite file that stores this API's fence and operations")  # noqa: RUF009
-    cluster: str = setting("cluster", NAME, "the id of the only cluster whose tokens are compared")
+    cluster: str = setting("cluster", _CLUSTER, "the id of the only cluster whose tokens are compared, or etcd:ID")
     resource: str = setting("resource", NAME, "the API's name in logs and responses", default="api")
     mode_name: str = setting(
         "mode",
