@@ -60,7 +60,7 @@ class Session:
     """
 
     def __init__(self, driver: Any, *, direct: bool) -> None:
-        self._direct = direct
+        self.direct = direct
         self.driver = driver
         self._described: dict[str, Any] = {}
 
@@ -70,7 +70,7 @@ class Session:
     async def fetch(self, sql: str, *parameters: Any) -> Any:
         if sql not in self._described:
             # Random, so that a name cannot mean another client's statement behind an undetected pooler.
-            name = f"fencepost_{secrets.token_hex(8)}" if self._direct else ""
+            name = f"fencepost_{secrets.token_hex(8)}" if self.direct else ""
             self._described[sql] = await self.driver.prepare(sql, name=name)
         return await self._described[sql].fetch(*parameters)
 

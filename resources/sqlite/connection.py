@@ -84,12 +84,7 @@ class SqliteConnection:
             if self._foreign_keys:
                 connection.execute("PRAGMA foreign_keys=ON")
             self._write_ahead(connection)
-            connection.execute("BEGIN IMMEDIATE")
-            self._check_format(connection)
-            for statement in (*SCHEMA, *GUARD_SCHEMA):
-                connection.execute(statement)
-            connection.execute(WRITE_FORMAT, (SCHEMA_VERSION,))
-            connection.execute("COMMIT")
+            self._make_tables(connection)
             if self._schema:
                 self._run_schema(connection)
             self._check_settings(connection)
@@ -100,6 +95,14 @@ class SqliteConnection:
                     next_step=f"check path under [resources.{self._name}]; nothing was written to it",
                 ) from error
             raise self.unavailable(error, "cannot be prepared", outcome=Outcome.RETRY) from error
+
+    def _make_tables(self, connection: sqlite3.Connection) -> None:
+        connection.execute("BEGIN IMMEDIATE")
+        self._check_format(connection)
+        for statement in (*SCHEMA, *GUARD_SCHEMA):
+            connection.execute(statement)
+        connection.execute(WRITE_FORMAT, (SCHEMA_VERSION,))
+        connection.execute("COMMIT")
 
     def _check_settings(self, connection: sqlite3.Connection) -> None:
         """Check what is in force: SQLite may decline WAL without an error, and the schema may set pragmas."""

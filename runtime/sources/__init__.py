@@ -1,0 +1,1 @@
+"""Relays commands from a table in the application's database into the log (docs/sources.md)."""

@@ -1,0 +1,100 @@
+"""Submits a relay's batches. Runs on the node's loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from ...raft.core.errors import FencepostError, OperationIdReused
+from ...raft.node.service import ClientService
+from ...raft.outbox.codec import Command
+from ...raft.ports import Answer, AnswerStatus, SubmitRequest, Wait
+from .table import Row
+
+
+class Submission(NamedTuple):
+    command: Command
+    data: bytes
+
+
+Batch = Sequence[tuple[Row, Submission | FencepostError]]
+
+
+class Outcome(NamedTuple):
+    """Rows in neither list wait behind a refused row."""
+
+    committed: list[tuple[Row, int]]
+    """With the log index."""
+    refused: list[tuple[Row, str]]
+
+
+class Intake:
+    def __init__(self, service: ClientService, leading: Callable[[], bool]) -> None:
+        self._service = service
+        self._leading = leading
+
+    async def submit(self, batch: Batch) -> Outcome | None:
+        """Commit the rows that may go. None if the same batch has to be submitted again.
+
+        They form one proposal, so the log keeps a prefix of them whatever happens, and repeating it preserves order.
+        """
+        if not self._leading():
+            return None
+        outcome = Outcome([], [])
+        blocked: set[tuple[str, str]] = set()
+        by_id: dict[str, bytes] = {}
+        requests = []
+        for number, (row, submission) in enumerate(batch):
+            if blocked and (row.resource, row.lane) in blocked:
+                continue
+            # Refusals are predicted: once the log refuses a command, the rest of its lane has been committed.
+            error = submission if isinstance(submission, FencepostError) else None
+            if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
+                if by_id.setdefault(row.operation_id, submission.data) == submission.data:
+                    requests.append(SubmitRequest(number, Wait.COMMITTED, submission.data))
+                else:
+                    error = OperationIdReused(f"operation id {row.operation_id!r} belongs to an earlier row")
+            if error is not None:
+                outcome.refused.append((row, _stored(error.code, error.message)))
+                if row.lane:
+                    blocked.add((row.resource, row.lane))
+        if requests:
+            connection = _Answers(len(requests))
+            self._service.submit(connection, requests)
+            await connection.complete.wait()
+            for answer in connection.answers:
+                row = batch[answer.request_id][0]
+                if answer.status == AnswerStatus.DONE:
+                    outcome.committed.append((row, answer.index))
+                elif answer.status == AnswerStatus.REFUSED:
+                    outcome.refused.append((row, _stored(answer.code, answer.detail)))
+                else:
+                    return None
+        return outcome
+
+    async def unfinished(self, resource: str, indexes: list[int]) -> list[int]:
+        return self._service.unfinished(resource, indexes)
+
+
+def _stored(code: str, message: str) -> str:
+    """ASCII, which a database of any encoding can hold."""
+    return f"{code}: {message[:1000]}".replace("\0", r"\x00").encode("ascii", "backslashreplace").decode()
+
+
+class _Answers:
+    """A ``raft.ports.Connection`` for one batch of submissions."""
+
+    def __init__(self, expected: int) -> None:
+        self._expected = expected
+        self.answers: list[Answer] = []
+        self.complete = asyncio.Event()
+
+    def answer(self, answers: list[Answer]) -> None:
+        self.answers += answers
+        if len(self.answers) >= self._expected:
+            self.complete.set()
+
+    def reply(self, request_id: int, body: Any) -> None: ...
+
+    def reply_error(self, request_id: int, error: FencepostError) -> None: ...

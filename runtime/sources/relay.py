@@ -1,0 +1,165 @@
+"""Moves one source's rows into the log during one term of leadership. Runs off the node's loop.
+
+A row is deleted only after its command is committed, and the log deduplicates by operation id. So any step may be
+interrupted, repeated, or executed by two relays.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Coroutine, Hashable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from ...raft import values
+from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
+from ...raft.logs import get_logger
+from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
+from .intake import Intake, Submission
+from .settings import as_source
+from .table import Owner, Row, Survey, Table, scope
+from .window import Window
+
+T = TypeVar("T")
+_LOG = get_logger("fencepost.sources")
+
+RETRY_S = 0.5
+SURVEY_S = 1.0
+UNDELETED_MAX = 100_000
+_GATHER_S = 0.005
+
+
+@dataclass
+class Progress:
+    """Written by a relay, and read on the node's loop."""
+
+    state: str = "waiting"
+    last_error: str = ""
+    relayed: int = 0
+    survey: Survey | None = None
+
+
+class Relay:
+    def __init__(
+        self,
+        name: str,
+        connect: Callable[[], Table],
+        owner: Owner,
+        effects: Collection[str],
+        intake: Intake,
+        node_loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """``effects`` has the :func:`~.table.scope` of each effect that this node defines."""
+        self.progress = Progress()
+        self._name = name
+        self._table, self._survey_table = connect(), connect()
+        self._owner = owner
+        self._effects = effects
+        self._intake = intake
+        self._node_loop = node_loop
+        self._window = Window(lambda *arguments: self._on_node(intake.unfinished, *arguments))
+        self._unmarked: set[str] = set()
+        """Lanes with a refused row whose error could not be stored."""
+        self._undeleted: set[Hashable] = set()
+        """Committed rows that could not be deleted. They are not submitted again: a lock may outlast the retention."""
+        self._stranded = False
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._survey())
+                while True:
+                    try:
+                        with as_source(self._name):
+                            await self._relay()
+                    except Exception as error:  # No failure of a source may stop the node or the relay.
+                        self._failed(error)
+                    await asyncio.sleep(RETRY_S)
+        finally:
+            await asyncio.gather(self._table.close(), self._survey_table.close())
+
+    async def _relay(self) -> None:
+        await self._table.claim(self._owner, self._effects)
+        self._rewind()
+        empty_reads = 0
+        while True:
+            found, more = await self.step()
+            if self.progress.state != "active":
+                self.progress.state, self.progress.last_error = "active", ""
+                _LOG.info("source active", source=self._name)
+            empty_reads = 0 if found else empty_reads + 1
+            if await self._window.adjust() or (self._stranded and not more):
+                self._rewind()
+            elif not found:
+                await self._table.wait(empty_reads)
+            elif found > 1 and not more:
+                await asyncio.sleep(_GATHER_S)  # Fewer, larger batches leave the database more time for its writers.
+
+    async def step(self) -> tuple[int, bool]:
+        """Relay one batch. Returns its size, and whether more rows may be ready."""
+        rows, more = await self._table.read(self._window.paused | self._unmarked)
+        if not rows:
+            return 0, False
+        batch = [(row, self._decode(row)) for row in rows if row[:2] not in self._undeleted]
+        while (outcome := await self._on_node(self._intake.submit, batch)) is None:  # noqa: ASYNC110 - a retry
+            await asyncio.sleep(RETRY_S / 5)
+        self.progress.relayed += len(outcome.committed)
+        for row, index in outcome.committed:
+            self._window.add(row, index)
+            self._undeleted.add(row[:2])
+        done = [row for row in rows if row[:2] in self._undeleted]
+        settled = await self._table.settle(done, outcome.refused)
+        self._undeleted -= {row[:2] for row in done if row.id in settled}
+        while len(self._undeleted) > UNDELETED_MAX:
+            self._undeleted.pop()
+        self._unmarked |= {
+            scope(row.resource, row.lane) for row, _ in outcome.refused if row.lane and row.id not in settled
+        }
+        for row, error in outcome.refused[:1]:
+            _LOG.warning("rows refused", source=self._name, rows=len(outcome.refused), first=row.id, error=error)
+        return len(rows), more
+
+    def _decode(self, row: Row) -> Submission | FencepostError:
+        if row.payload is None:
+            return CommandInvalid(f"the payload is too large; the limit is {PAYLOAD_BYTES_MAX} bytes")
+        try:
+            payload = values.encode(values.parse(row.payload, unique_keys=True))
+            command = Command(row.operation_id, row.resource, row.effect, row.lane, payload)
+            check_command(command)
+        except values.InvalidValue as error:
+            return CommandInvalid(f"invalid payload: {error}")
+        except CommandInvalid as error:
+            return error
+        if scope(row.resource, row.effect) not in self._effects:
+            return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
+        return Submission(command, encode(command))
+
+    def _rewind(self) -> None:
+        self._stranded = False
+        self._unmarked.clear()
+        self._table.rewind()
+
+    async def _survey(self) -> None:
+        """Count the table, and notice ready rows that reads have passed: those that were locked, edited or restored."""
+        while True:
+            started, before, survey = time.monotonic(), self.progress.survey, None
+            with suppress(Exception):  # The relay reports outages, and must outlive them.
+                survey = await self._survey_table.survey(self._window.paused)
+            self.progress.survey = survey
+            if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
+                self._stranded = True
+            await asyncio.sleep(max(SURVEY_S, 10 * (time.monotonic() - started) if survey and survey.backlog else 0))
+
+    async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), self._node_loop))
+
+    def _failed(self, error: Exception) -> None:
+        text = f"{type(error).__name__}: {error}"
+        if isinstance(error, FencepostError):
+            text = f"{error.message}; {error.next_step}".removeprefix(f"source {self._name!r}: ").removesuffix("; ")
+        if text != self.progress.last_error:
+            _LOG.warning("source unavailable", source=self._name, error=text)
+        self.progress.state, self.progress.last_error = "unavailable", text

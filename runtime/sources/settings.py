@@ -1,0 +1,122 @@
+"""The ``[sources.NAME]`` tables of a configuration. A database's code is imported on first use."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from typing import Any, ClassVar
+
+from ...raft.core.errors import ConfigurationError, FencepostError
+from ...raft.core.options import SECOND
+from ...resources.common.errors import library
+from ...resources.common.settings import BOOL, DURATION, PATH, TEXT, Document, choice, parse_name, setting
+from ...resources.common.shared_settings import VARIABLE, ServerSettings
+from .table import Table
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceSettings(ABC):
+    kind: ClassVar[str]
+
+    name: str
+    poll_ns: int = setting("poll", DURATION, "the longest pause between reads of the table", default=SECOND // 10)
+
+    @abstractmethod
+    def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
+        """A factory of connections. Does no I/O. Raises :class:`ConfigurationError`."""
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        yield from ()
+
+    def warnings(self, environment: Mapping[str, str]) -> Iterator[str]:
+        """For ``check-config``: what is missing here, but may be present where the node runs."""
+        try:
+            self.connector(environment)
+        except ConfigurationError as error:
+            yield error.message
+
+    def schema(self) -> str:
+        return str(import_module(f".{self.kind}", __package__).SCHEMA)
+
+
+@dataclass(frozen=True, kw_only=True)
+class PostgresSource(SourceSettings):
+    kind = "postgres"
+
+    url: str = setting("url", TEXT, "the server's URL, without a password", default="")
+    url_env: str = setting("url_env", VARIABLE, "the environment variable that holds a URL with a password", default="")
+    notify: bool = setting("notify", BOOL, "have writers wake an idle relay with NOTIFY", default=True)
+
+    def _server(self) -> ServerSettings:
+        from ...resources.postgres.settings import Settings
+
+        return Settings(name=self.name, url=self.url, url_env=self.url_env)
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        return ServerSettings.validate(self._server(), table)
+
+    def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
+        from .postgres import PostgresTable
+
+        with as_source(self.name):
+            url = self._server().address(environment)
+            library(self.name, self.kind, "asyncpg")
+        return partial(PostgresTable, self.name, url, poll_s=self.poll_ns / SECOND, notify=self.notify)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SqliteSource(SourceSettings):
+    kind = "sqlite"
+
+    path: Path = setting("path", PATH, "the database file; every node must be able to open it")  # noqa: RUF009 - a field specifier
+
+    def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
+        from .sqlite import SqliteTable
+
+        return partial(SqliteTable, self.name, self.path, poll_s=self.poll_ns / SECOND)
+
+    def warnings(self, environment: Mapping[str, str]) -> Iterator[str]:
+        if not self.path.parent.is_dir():
+            yield f"sources.{self.name}.path: the folder {self.path.parent} does not exist yet"
+
+
+KINDS: dict[str, type[SourceSettings]] = {"postgres": PostgresSource, "sqlite": SqliteSource}
+
+
+def read_sources(document: Document) -> dict[str, SourceSettings]:
+    """Adds any problems to ``document``."""
+    tables, sources = document.table(document.root, ["sources"]), {}
+    for name in tables:
+        path = ["sources", name]
+        table = document.table(tables, path)
+        try:
+            parse_name(name)
+        except ValueError as error:
+            document.problem(path, str(error))
+        try:
+            kind = KINDS[choice(*KINDS).parse(table.get("kind"), document.folder)]
+        except ValueError as error:
+            document.problem([*path, "kind"], str(error) if "kind" in table else f"missing: one of {', '.join(KINDS)}")
+            continue
+        if (source := document.section(kind, table, path, also=("kind",), name=name)) is not None:
+            sources[name] = source
+            for key, text in source.validate(table):
+                document.problem([*path, key], text)
+    return sources
+
+
+@contextmanager
+def as_source(name: str) -> Iterator[None]:
+    """Make errors of the code shared with resources name the source."""
+    try:
+        yield
+    except FencepostError as error:
+        error.message = error.message.replace(f"resource {name!r}", f"source {name!r}", 1)
+        error.next_step = error.next_step.replace("[resources.", "[sources.")
+        error.args = (error.message,)
+        raise

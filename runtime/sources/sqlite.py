@@ -1,0 +1,176 @@
+"""The outbox table in SQLite.
+
+SQLite has one writer at a time, so ids rise in commit order and a read can continue where the last one ended. Triggers
+count the edits that make it start over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sqlite3
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any, TypeVar
+
+from ...resources.sqlite.connection import SqliteConnection
+from .table import (
+    BATCH_BYTES,
+    BATCH_ROWS,
+    CLAIM,
+    OWNER_COLUMNS,
+    READ_OWNER,
+    READ_REFUSED,
+    TEXT_BYTES_MAX,
+    UNDEFINED,
+    Owner,
+    Row,
+    Survey,
+    not_initialised,
+    poll_delay_s,
+)
+
+T = TypeVar("T")
+
+_BUSY_TIMEOUT_MS = 1500
+_COUNT_EDIT = "BEGIN UPDATE fencepost_source SET edits = edits + 1; END;"
+
+SCHEMA = f"""\
+CREATE TABLE IF NOT EXISTS fencepost_outbox (
+    id INTEGER PRIMARY KEY AUTOINCREMENT,
+    operation_id TEXT NOT NULL DEFAULT (lower(hex(randomblob(16)))) CHECK (typeof(operation_id) = 'text'),
+    resource TEXT NOT NULL CHECK (typeof(resource) = 'text'),
+    effect TEXT NOT NULL CHECK (typeof(effect) = 'text'),
+    lane TEXT NOT NULL DEFAULT '' CHECK (typeof(lane) = 'text'),
+    payload TEXT NOT NULL DEFAULT '{{}}',
+    error TEXT,
+    created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP
+);
+CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (resource, lane) WHERE error IS NOT NULL;
+CREATE TABLE IF NOT EXISTS fencepost_source (
+{OWNER_COLUMNS},
+    edits integer NOT NULL DEFAULT 0
+);
+CREATE TRIGGER IF NOT EXISTS fencepost_outbox_updated AFTER UPDATE ON fencepost_outbox
+    WHEN OLD.error IS NOT NULL OR NEW.error IS NULL {_COUNT_EDIT}
+CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_outbox
+    WHEN OLD.error IS NOT NULL {_COUNT_EDIT}
+"""
+
+_READY = """error IS NULL AND resource NOT IN (SELECT value FROM json_each(:paused))
+    AND resource || char(10) || lane NOT IN (SELECT value FROM json_each(:paused))
+    AND (lane = '' OR NOT EXISTS (SELECT 1 FROM fencepost_outbox r INDEXED BY fencepost_outbox_refused
+        WHERE r.error IS NOT NULL AND r.resource = o.resource AND r.lane = o.lane AND r.id < o.id))"""
+_SELECT = f"""SELECT id, operation_id, resource, effect, lane,
+    CASE WHEN length(CAST(payload AS BLOB)) <= {TEXT_BYTES_MAX} THEN payload END FROM fencepost_outbox o"""
+_READ = f"{_SELECT} WHERE id > :after AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}"
+# Restoring a backup into the open file changes schema_version.
+_FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
+_RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
+    WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
+_SURVEY = f"""SELECT count(*), coalesce(max((julianday() - julianday(min(created_at))) * 86400, 0), 0), count(error),
+    (SELECT id FROM fencepost_outbox o WHERE {_READY} ORDER BY id LIMIT 1) FROM fencepost_outbox"""
+
+
+class _Connection(SqliteConnection):
+    def _make_tables(self, connection: sqlite3.Connection) -> None:
+        """A source has no ledger. Text that is not UTF-8 must fail its own row, not the whole read."""
+        connection.text_factory = lambda data: data.decode("utf-8", "surrogateescape")
+
+
+class SqliteTable:
+    """A :class:`~.table.Table`, with a thread of its own."""
+
+    def __init__(self, name: str, path: Path, *, poll_s: float) -> None:
+        self._name = name
+        self._path = path
+        self._connection = _Connection(name, path, schema="", busy_timeout_ms=_BUSY_TIMEOUT_MS, foreign_keys=True)
+        self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
+        self._poll_s = poll_s
+        self._fingerprint: Any = None
+        self._after = 0
+
+    async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
+        def run() -> T:
+            if not create and not self._path.exists():
+                raise not_initialised(self._name, f"{self._path} does not exist")
+            self._connection.open(create=create)
+            with self._connection.transaction(write=write) as database:
+                return work(database)
+
+        return await asyncio.wrap_future(self._thread.submit(run))
+
+    async def create(self) -> None:
+        def work(database: sqlite3.Connection) -> None:
+            for statement in SCHEMA.split(";\n"):
+                database.execute(statement)
+
+        await self._transact(work, write=True, create=True)
+
+    async def claim(self, owner: Owner, effects: Collection[str]) -> None:
+        def work(database: sqlite3.Connection) -> None:
+            if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():
+                raise not_initialised(self._name, f"{self._path} has no outbox table")
+            database.execute(CLAIM, dict(zip("123", owner, strict=True)))
+            owner.check(database.execute(READ_OWNER).fetchone())
+            database.execute(_RETRY_UNDEFINED, (json.dumps(list(effects)),))
+
+        self._owner = owner
+        await self._transact(work, write=True)
+
+    async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
+        def work(database: sqlite3.Connection) -> tuple[list[Row], bool]:
+            self._owner.check(database.execute(READ_OWNER).fetchone())
+            if (fingerprint := database.execute(_FINGERPRINT).fetchone()) != self._fingerprint:
+                self._fingerprint, self._after = fingerprint, -(2**63)
+            rows, size = [], 0
+            with closing(database.execute(_READ, {"paused": json.dumps(list(paused)), "after": self._after})) as cursor:
+                for found in cursor:
+                    rows.append(Row(found[0], hash(found), *found[1:]))
+                    size += len(found[-1] or "")
+                    if size >= BATCH_BYTES or len(rows) == BATCH_ROWS:
+                        self._after = found[0]
+                        return rows, True
+            self._after = database.execute("SELECT max(id) FROM fencepost_outbox").fetchone()[0] or 0
+            return rows, False
+
+        return await self._transact(work, write=False)
+
+    def rewind(self) -> None:
+        self._fingerprint = None
+
+    async def settle(self, done: Sequence[Row], refused: Sequence[tuple[Row, str]]) -> set[int]:
+        def work(database: sqlite3.Connection) -> set[int]:
+            self._owner.check(database.execute(READ_OWNER).fetchone())
+            versions = {row.id: row.version for row in (*done, *(row for row, _ in refused))}
+            listed = "WHERE id IN (SELECT value FROM json_each(?))"
+            now = database.execute(f"{_SELECT} {listed}", (json.dumps(list(versions)),))
+            unchanged = {found[0] for found in now if hash(found) == versions[found[0]]}
+            deleted = [row.id for row in done if row.id in unchanged]
+            database.execute(f"DELETE FROM fencepost_outbox {listed}", (json.dumps(deleted),))
+            marks = [(error, row.id) for row, error in refused if row.id in unchanged]
+            database.executemany("UPDATE fencepost_outbox SET error = ? WHERE id = ?", marks)
+            return unchanged
+
+        return await self._transact(work, write=True)
+
+    async def wait(self, empty_reads: int) -> None:
+        await asyncio.sleep(poll_delay_s(empty_reads, self._poll_s))
+
+    async def survey(self, paused: Collection[str]) -> Survey:
+        def work(database: sqlite3.Connection) -> Survey:
+            backlog, oldest_s, refused, first = database.execute(
+                _SURVEY, {"paused": json.dumps(list(paused))}
+            ).fetchone()
+            return Survey(
+                backlog, oldest_s, refused, first, database.execute(READ_REFUSED).fetchall() if refused else []
+            )
+
+        return await self._transact(work, write=False)
+
+    async def close(self) -> None:
+        dropped = self._thread.submit(self._connection.drop)
+        self._thread.shutdown(wait=False)
+        await asyncio.shield(asyncio.wrap_future(dropped))

@@ -1,0 +1,114 @@
+"""What the relay needs of an outbox table, and what its two implementations share."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from ...raft.core.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
+from ...raft.outbox.codec import PAYLOAD_BYTES_MAX
+
+BATCH_ROWS = 1000
+BATCH_BYTES = 4 << 20
+"""A batch ends with the row that reaches this size."""
+TEXT_BYTES_MAX = 8 * PAYLOAD_BYTES_MAX
+"""Longer payloads are not read. Whitespace and escapes make the text longer than the canonical payload."""
+REFUSED_SHOWN = 10
+
+UNDEFINED = f"error LIKE '{NotFound.code}:%'"
+OWNER_COLUMNS = """\
+    id integer PRIMARY KEY CHECK (id = 1),
+    cluster text NOT NULL,
+    incarnation bigint NOT NULL,
+    term bigint NOT NULL"""
+READ_OWNER = "SELECT cluster, incarnation, term FROM fencepost_source"
+CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VALUES (1, $1, $2, $3)
+    ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
+    WHERE s.cluster = $1 AND (s.incarnation, s.term) < ($2, $3)"""
+READ_REFUSED = f"""SELECT id, substr(operation_id, 1, 256), substr(resource, 1, 128), substr(lane, 1, 512),
+    substr(error, 1, 1000) FROM fencepost_outbox WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"""
+
+
+class Owner(NamedTuple):
+    """The table's fence: only this leader reads, deletes or marks rows."""
+
+    cluster: str
+    incarnation: int
+    term: int
+
+    def check(self, stored: Sequence[Any] | None) -> None:
+        release = "if that cluster is gone for good:  DELETE FROM fencepost_source"
+        if stored is None:
+            raise StaleLeader("the claim on the table was deleted")
+        if stored[0] != self.cluster:
+            raise WrongCluster(f"the table belongs to cluster {stored[0]!r}", next_step=release)
+        if tuple(stored) != self:
+            raise StaleLeader(f"the table is claimed with token {stored[1]}.{stored[2]}", next_step=release)
+
+
+class Row(NamedTuple):
+    id: int
+    version: Hashable
+    """Differs once the row is edited, or its id belongs to another row."""
+    operation_id: str
+    resource: str
+    effect: str
+    lane: str
+    payload: str | bytes | None
+    """None if it is longer than ``TEXT_BYTES_MAX``."""
+
+
+class Survey(NamedTuple):
+    backlog: int
+    oldest_s: float
+    refused: int
+    first_ready: int | None
+    refused_rows: Sequence[Sequence[Any]]
+
+
+def scope(resource: str, name: str) -> str:
+    """One string for a lane or effect of a resource. Valid names contain no line break."""
+    return f"{resource}\n{name}"
+
+
+def not_initialised(name: str, why: object) -> ConfigurationError:
+    return ConfigurationError(f"source {name!r}: {why}", next_step=f"fencepost source init {name} --config FILE")
+
+
+class Table(Protocol):
+    """One connection to an outbox table, for one task at a time. Failures raise a ``FencepostError``.
+
+    A row is *ready* if it has no error, no earlier row of its lane has one, and neither its resource nor the
+    :func:`scope` of its lane is in ``paused``.
+    """
+
+    async def create(self) -> None: ...
+
+    async def claim(self, owner: Owner, effects: Collection[str]) -> None:
+        """Raise the fence, and clear the errors of rows that were refused for lack of one of ``effects``."""
+
+    async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
+        """The next ready rows in id order, and whether there may be more.
+
+        It need not return to rows that an earlier call returned or skipped as paused. It does return to rows that
+        committed late, and to lanes that were repaired.
+        """
+
+    def rewind(self) -> None:
+        """Make the next read start at the first row."""
+
+    async def settle(self, done: Sequence[Row], refused: Sequence[tuple[Row, str]]) -> set[int]:
+        """Delete rows and store errors, except where a row is locked or has changed. Returns the affected ids."""
+
+    async def wait(self, empty_reads: int) -> None:
+        """Pause until it is worth reading again, after this many consecutive empty reads."""
+
+    async def survey(self, paused: Collection[str]) -> Survey:
+        """Scan the whole table. Needs no claim."""
+
+    async def close(self) -> None: ...
+
+
+def poll_delay_s(empty_reads: int, poll_s: float) -> float:
+    """A table that had rows a moment ago is polled more often."""
+    return min(poll_s, 0.001 * (1 << min(empty_reads, 30)))
