@@ -6,6 +6,7 @@ holds only a hash of the secret, so no other client can renew or release those l
 
 from __future__ import annotations
 
+import hashlib
 from enum import StrEnum
 from typing import Annotated
 
@@ -13,6 +14,7 @@ from msgspec import Meta, Struct
 
 from ..core.errors import CommandInvalid
 
+SESSION_BYTES = 16
 TTL_MIN_S = 1
 TTL_MAX_S = 3600
 NAME_BYTES_MAX = 200
@@ -64,6 +66,19 @@ class CheckpointCall(SessionCall):
     token: Annotated[str, Meta(max_length=40)]
     sequence: Number
     data: Annotated[bytes, Meta(max_length=CHECKPOINT_BYTES_MAX)]
+
+
+def session_hash(secret: bytes) -> bytes:
+    return hashlib.blake2b(secret, digest_size=SESSION_BYTES).digest()
+
+
+def lease_key(session: bytes, number: int) -> bytes:
+    """A lease's identity in the log, from the hash of its session."""
+    return session + number.to_bytes(8)
+
+
+def lease_number(key: bytes) -> int:
+    return int.from_bytes(key[SESSION_BYTES:])
 
 
 def checked_name(what: str, name: object) -> str:

@@ -31,7 +31,7 @@ class Holding:
     @property
     def token(self) -> ScopeToken:
         """Pass it to a guard with every write: a process can pause between reading ``state`` and writing."""
-        return ScopeToken.parse(self.scope, self._claim.token)
+        return ScopeToken.parse(self.cluster_id, self.scope, self._claim.token)
 
     @property
     def checkpoint(self) -> bytes:

@@ -6,7 +6,6 @@ cannot delay renewals by much. Limits are checked here and not at apply, so that
 
 from __future__ import annotations
 
-import hashlib
 from typing import Any, TypeVar
 
 import msgspec
@@ -22,11 +21,14 @@ from ...coordination.protocol import (
     SessionCall,
     Standing,
     checked_name,
+    lease_key,
+    lease_number,
+    session_hash,
 )
 from ...coordination.state import checkpoint_size
 from ...core.errors import Busy, CommandInvalid, LeaseLost, TooLarge
 from ..admin.calls import AdminCall, Reply
-from .keeper import SESSION_BYTES, LeaseKeeper
+from .keeper import LeaseKeeper
 from .quorum import Quorum
 
 C = TypeVar("C", bound=SessionCall)
@@ -63,7 +65,7 @@ class HolderCalls:
             call = msgspec.convert(parameters, shape)
         except msgspec.ValidationError as error:
             raise CommandInvalid(f"invalid parameters: {error}") from error
-        return call, hashlib.blake2b(call.session, digest_size=SESSION_BYTES).digest()
+        return call, session_hash(call.session)
 
     def _grant(self, parameters: dict[str, Any], reply: Reply) -> None:
         if self._in_flight >= GRANTS_IN_FLIGHT_MAX:
@@ -76,7 +78,7 @@ class HolderCalls:
         grants: list[Grant] = []
         reports: list[Report] = []
         for number, scope, ttl_ms, holder, queue in call.leases:
-            grant = Grant(keeper.incarnation, _key(session, number), scope, ttl_ms, holder, queue)
+            grant = Grant(keeper.incarnation, lease_key(session, number), scope, ttl_ms, holder, queue)
             if reason := self._limit_reached(grant):
                 reports.append((number, Standing.FULL, reason, b""))
             else:
@@ -115,7 +117,7 @@ class HolderCalls:
 
     def _report(self, key: bytes, standing: Standing, token: str) -> Report:
         state = self._machine.state
-        return _number(key), standing, token, state.checkpoints.get(state.leases[key].scope, b"") if token else b""
+        return lease_number(key), standing, token, state.checkpoints.get(state.leases[key].scope, b"") if token else b""
 
     def _keep_alive(self, parameters: dict[str, Any], reply: Reply) -> None:
         call, session = self._parse(parameters, KeepAliveCall)
@@ -123,7 +125,7 @@ class HolderCalls:
         def renewed() -> dict[str, Any]:
             now, reports = self._keeper.loop.now(), []
             for number, known in call.leases:
-                key = _key(session, number)
+                key = lease_key(session, number)
                 standing, token = self._keeper.renew(key, now)
                 if token != known or not (token or standing is Standing.WAITING):
                     reports.append(self._report(key, standing, token))
@@ -133,12 +135,12 @@ class HolderCalls:
 
     def _revoke(self, parameters: dict[str, Any], reply: Reply) -> None:
         call, session = self._parse(parameters, RevokeCall)
-        changes = [Revoke(self._keeper.incarnation, _key(session, number)) for number in call.leases]
+        changes = [Revoke(self._keeper.incarnation, lease_key(session, number)) for number in call.leases]
         self._quorum.commit(changes, reply, lambda _: {})
 
     def _checkpoint(self, parameters: dict[str, Any], reply: Reply) -> None:
         call, session = self._parse(parameters, CheckpointCall)
-        key, state = _key(session, call.lease), self._machine.state
+        key, state = lease_key(session, call.lease), self._machine.state
         old = state.checkpoints.get(state.leases[key].scope, b"") if key in state.leases else b""
         growth = max(checkpoint_size(call.data) - checkpoint_size(old), 0)
         if growth and state.checkpoint_bytes + self._in_flight_bytes + growth > CHECKPOINTS_BYTES_MAX:
@@ -166,17 +168,9 @@ class HolderCalls:
         keeper.sessions.wake(session, Busy("replaced by a later call"))  # An abandoned poll would swallow the news.
 
         def news() -> dict[str, Any]:
-            return {"leases": [_number(key) for key in keeper.news.pop(session, ())]}
+            return {"leases": [lease_number(key) for key in keeper.news.pop(session, ())]}
 
         if session in keeper.news:
             reply(news(), None)
         else:
             keeper.sessions.add(session, reply, news, WAIT_S)
-
-
-def _key(session: bytes, number: int) -> bytes:
-    return session + number.to_bytes(8)
-
-
-def _number(key: bytes) -> int:
-    return int.from_bytes(key[SESSION_BYTES:])

@@ -11,7 +11,7 @@ from typing import Any
 
 from ...coordination.codec import Expire, encode
 from ...coordination.machine import Changed, CoordinationMachine
-from ...coordination.protocol import Standing
+from ...coordination.protocol import SESSION_BYTES, Standing
 from ...coordination.state import Lease
 from ...coordination.timetable import Timetable
 from ...core.entry import Entry, EntryKind
@@ -24,8 +24,6 @@ from ..observers import LoopObserver
 from ..waiters.proposals import ProposalSink
 from .polls import Polls
 
-SESSION_BYTES = 16
-"""A lease's key is the hash of its session, of this length, followed by its number."""
 STEP_NS = 20 * MILLISECOND
 EXPIRING_MAX = 1000
 """Expiries in flight. Renewals wait for committed entries to be applied, so a mass expiry goes in parts."""
