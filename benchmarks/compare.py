@@ -41,19 +41,22 @@ sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 """
 MODES = {
     "log": "plain proposal, committed",
+    "tls": "plain proposal, committed, with TLS",
     "outbox": "outbox submission, committed",
     "done": "outbox submission, outcome committed",
 }
 
 
 async def measure_fencepost(mode: str, submitters: int, seconds: float) -> Figures:
+    tls, mode = mode == "tls", mode.replace("tls", "log")
     with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as directory:
         acknowledged = Path(directory, "acknowledged")
-        async with LocalCluster(Path(directory, "cluster"), definitions=LEDGER) as cluster:
+        async with LocalCluster(Path(directory, "cluster"), definitions=LEDGER, tls=tls) as cluster:
             cluster.start()
             await cluster.ready()
             command = [sys.executable, "-m", "benchmarks.load", mode, str(submitters), str(seconds), str(VALUE_BYTES)]
             command += [*cluster.endpoints.values(), "--acknowledged", str(acknowledged)]
+            command += ["--tls", str(cluster.folder / "tls")] if tls else []
             figures = json.loads(await asyncio.to_thread(subprocess.check_output, command, timeout=300))
             await (count_entries if mode == "log" else count_rows)(cluster, acknowledged.read_text().split())
     return Figures(*(figures[name] for name in Figures._fields))
@@ -88,7 +91,7 @@ async def run(arguments: argparse.Namespace) -> dict[str, Any]:
     print(f"{'outstanding':>11}  {'what':<38} {'per second':>10} {'p50 ms':>8} {'p99 ms':>8} {'x etcd':>7}")
     rows = []
     for count in map(int, arguments.submitters.split(",")):
-        contenders = {mode: partial(measure_fencepost, mode, count, arguments.seconds) for mode in MODES}
+        contenders = {mode: partial(measure_fencepost, mode, count, arguments.seconds) for mode in arguments.modes}
         if not etcd.missing():
             contenders["etcd"] = partial(measure_etcd, count, arguments.seconds)
         samples = await alternate(contenders, arguments.rounds)
@@ -110,6 +113,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")
     parser.add_argument("--submitters", default="1,64,256,1000", help="how many are outstanding, comma-separated")
+    parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES))
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
     report = asyncio.run(run(arguments))

@@ -23,6 +23,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.transport.client.api import Client
+from fencepost.transport.tls.credentials import Credentials
 
 WARM_UP = 50
 
@@ -34,7 +35,9 @@ async def measure(arguments: argparse.Namespace, acknowledged: list[str | int]) 
     wait = Wait.DONE if arguments.mode == "done" else Wait.COMMITTED
     lanes = itertools.cycle([f"lane-{number}" for number in range(arguments.lanes)] or [""])
     latencies: list[float] = []
-    async with Client(arguments.endpoints) as client:
+    tls = arguments.tls
+    credentials = tls and Credentials(ca=tls / "ca.crt", cert=tls / "admin.crt", key=tls / "admin.key")
+    async with Client(arguments.endpoints, credentials=credentials) as client:
 
         async def one(lane: str) -> None:
             if arguments.mode == "log":
@@ -92,6 +95,7 @@ def main() -> None:
     parser.add_argument("endpoints", nargs="+")
     parser.add_argument("--resource", default="ledger")
     parser.add_argument("--lanes", type=int, default=0)
+    parser.add_argument("--tls", type=Path, help="the folder of certificates from cluster init --tls")
     parser.add_argument("--acknowledged", type=Path)
     parser.add_argument("--processes", type=lambda text: [int(pid) for pid in text.split(",")], default=[])
     arguments = parser.parse_args()

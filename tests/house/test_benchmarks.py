@@ -33,7 +33,7 @@ def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None
     text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "16", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]
     # CI installs etcd and h2load; whoever lacks them is told how to get them, by the benchmark itself.
-    systems = {"log", "outbox", "done", "etcd"}
+    systems = {"log", "tls", "outbox", "done", "etcd"}
     assert {row["what"] for row in rows if row["submitters"] == 16} == systems, (
         "apt-get install etcd-server nghttp2-client"
     )
@@ -72,6 +72,12 @@ def test_what_is_not_there_exactly_once_fails_the_benchmark(tmp_path: Path, monk
         ledger.execute("DELETE FROM entries WHERE operation_id = 'b'")
         with pytest.raises(RuntimeError, match=r"sqlite: 1 acknowledged .* 0 rows"):
             asyncio.run(outbox.check(tmp_path, ["sqlite"], ""))
+
+
+def test_failover_is_measured_for_both_systems() -> None:
+    ours, theirs = run("benchmarks.failover", "--rounds", "1").splitlines()[1:]
+    assert ours.startswith("fencepost  median")
+    assert theirs.endswith("1.00 x etcd")
 
 
 def test_the_stages_of_a_command_are_all_measured() -> None:
