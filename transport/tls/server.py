@@ -1,4 +1,8 @@
-"""The accepting end of TLS, with limits on what an unknown client can cost."""
+"""The accepting end of TLS.
+
+Until a client is known, its input is processed in small steps within a CPU budget. That goes on after the TLS
+handshake, which anyone can complete, because a stream of tiny records is as expensive.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +17,10 @@ from .layer import HANDSHAKE_RECORD, TlsLayer
 from .node import NodeTls
 
 HANDSHAKE_BYTES_MAX = 32 * 1024
+_STEP_BYTES = 8 * 1024
+_USUAL_STEPS = 5
 HANDSHAKE_SHARE = 0.1
-"""The part of the loop's time that one port spends on the handshakes of unknown clients."""
+"""The part of the loop's time that one port spends on unknown clients."""
 BURST_S = 0.1
 """Unused handshake time accumulates up to this much."""
 
@@ -32,7 +38,7 @@ class HandshakeQueue:
     def add(self, layer: ServerLayer) -> None:
         waiting = self._by_host.setdefault(layer.host, deque())
         # Finish what was begun, or under overload every handshake would time out half done.
-        waiting.insert(0 if layer.cost_s else len(waiting), layer)
+        waiting.insert(0 if 0 < layer.steps < _USUAL_STEPS else len(waiting), layer)
         self._schedule()
 
     def remove(self, layer: ServerLayer) -> None:
@@ -60,6 +66,7 @@ class HandshakeQueue:
         self.remove(layer := waiting[0])
         earliest_s = asyncio.get_running_loop().time() - BURST_S / HANDSHAKE_SHARE
         began_s = self._cpu_s()
+        self._scheduled = True  # The step may add itself again, and must be paid for first.
         try:
             layer.step()
         finally:
@@ -68,6 +75,7 @@ class HandshakeQueue:
             self._paid_at_s = max(self._paid_at_s, earliest_s) + spent_s / HANDSHAKE_SHARE
             if layer.known:
                 self.refund(layer)
+            self._scheduled = False
             self._schedule()
 
 
@@ -89,8 +97,9 @@ class ServerLayer(TlsLayer):
         self._queue = queue
         self._refusal = refusal
         self._log = log
-        self._handshake_bytes = 0
-        self._queued = self._plain = self.known = False
+        self._held = bytearray()
+        self._handshake_bytes = self.steps = 0
+        self._paused = self._queued = self._plain = self.known = False
         self.cost_s = 0.0
         self.host = ""
 
@@ -100,21 +109,16 @@ class ServerLayer(TlsLayer):
         self._inner.connection_made(self)
 
     def data_received(self, data: bytes) -> None:
-        if self.established:
+        if self.known and not self._held:
             self._incoming.write(data)
             self._decrypt()
         elif self._plain:
             self._inner.data_received(data)
         elif self._failure is not None:
             self.abort()
-        elif self._handshake_bytes or data[0] == HANDSHAKE_RECORD:
-            self._incoming.write(data)
-            self._handshake_bytes += len(data)
-            if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
-                self._socket.pause_reading()  # The excess may be a request that follows the handshake.
-            if not self._queued:
-                self._queued = True
-                self._queue.add(self)
+        elif self.stage or data[0] == HANDSHAKE_RECORD:
+            self._held += data
+            self._await_turn()
         elif self._tls.allow_plain:
             self._plain = True
             self._tls.plain.add(self)
@@ -130,31 +134,51 @@ class ServerLayer(TlsLayer):
     @property
     def stage(self) -> int:
         """How far the handshake has come: silent, waiting, begun, complete."""
-        return (self._handshake_bytes > 0) + (self._ssl is not None) + self.established
+        return bool(self._held) if self._ssl is None else 2 + self.established
 
     def step(self) -> None:
         self._queued = False
-        if self.is_closing():
+        if self.is_closing() or self._failure is not None:
+            self.abort()
             return
         if self._ssl is None:
             self._ssl = self._tls.server_context.wrap_bio(self._incoming, self._outgoing, server_side=True)
             self._tls.sessions.add(self)
-        excess = b""
-        if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
-            data, cut = self._incoming.read(), HANDSHAKE_BYTES_MAX - self._handshake_bytes
-            self._incoming.write(data[:cut])
-            excess = data[cut:]
-        if self._handshake():
-            self.known = self.certificate is not None and not self._tls.revoked(self.certificate)
-            if excess and not self.is_closing():
-                self._socket.resume_reading()
-            self.data_received(excess)
-        elif excess:
-            self.fail(TlsFailed(f"a TLS handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
+        self.steps += 1
+        fed = self._incoming.write(self._held if self.known else self._held[:_STEP_BYTES])
+        del self._held[:fed]
+        if not self.established:
+            self._handshake_bytes += fed
+            if self._handshake():
+                self.known = self.certificate is not None and not self._tls.revoked(self.certificate)
+            elif self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+                self.fail(TlsFailed(f"a TLS handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
+        if self.established:
+            self._decrypt()
+        self._await_turn()
+
+    def _await_turn(self) -> None:
+        if self.is_closing():
+            return
+        if self._held and not self._queued:
+            self._queued = True
+            self._queue.add(self)
+        if self._paused or len(self._held) > _STEP_BYTES:
+            self._socket.pause_reading()
+        else:
+            self._socket.resume_reading()
+
+    def pause_reading(self) -> None:
+        self._paused = True
+        self._await_turn()
+
+    def resume_reading(self) -> None:
+        self._paused = False
+        self._await_turn()
 
     def authenticated(self) -> None:
         """The client has proved who it is, for example by a token."""
-        self.known = True
+        self.known = self.established
         self._queue.refund(self)
 
     def fail(self, error: FencepostError) -> None:
@@ -170,5 +194,8 @@ class ServerLayer(TlsLayer):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._queued:
             self._queue.remove(self)
+        self._held.clear()
         self._tls.plain.discard(self)
-        self._inner.connection_lost(self._failure or exc)
+        # Break the reference cycle: the garbage collector does not see how much memory OpenSSL holds.
+        inner, self._inner = self._inner, asyncio.Protocol()
+        inner.connection_lost(self._failure or exc)
