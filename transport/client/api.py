@@ -17,7 +17,10 @@ from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials
 from .bulk import submit_window
 from .calls import Call, call_each
+from .channel import session_of
+from .claim import TTL_S, terms_of
 from .engine import Engine
+from .holder import Campaign
 from .link import ClientOptions
 from .loops import Engines
 from .reroutes import Reroutes
@@ -77,7 +80,8 @@ class Client:
             )
             return Engine(addresses, options)
 
-        self._engines = Engines(make_engine)
+        engines = self._engines = Engines(make_engine)
+        self._session = lambda: session_of(engines.current(), clock, randomness)
 
     async def __aenter__(self) -> Client:
         return self
@@ -142,6 +146,26 @@ class Client:
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         return await self._engines.current().start(int(Wait.DONE), _checked_proposal(data), "", limit_s)
+
+    def lead(
+        self,
+        scope: str,
+        *,
+        ttl_s: float = TTL_S,
+        margin_s: float | None = None,
+        holder: str = "",
+        timeout_s: float | None = None,
+    ) -> Campaign:
+        """``async with client.lead(scope) as leader:`` waits in line for ``scope`` and holds it during the body.
+
+        Without a confirmed renewal the lease is lost ``margin_s`` (default: a fifth of ``ttl_s``) before a successor
+        can start. The body is then cancelled, and :class:`LeaseLost` is raised once it has ended. ``holder`` is a
+        label for operators, by default ``host:pid``. Not reentrant.
+
+        ``timeout_s`` limits the wait; 0 tries once, and None also waits through outages. Raises :class:`ScopeHeld`,
+        :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
+        """
+        return Campaign(self._session, terms_of(scope, ttl_s, margin_s, holder, timeout_s), self._timeout_s)
 
     async def cancel(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None

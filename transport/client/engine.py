@@ -27,6 +27,7 @@ from .link import ClientLink, ClientOptions
 from .requests import Request, closed_error, closing_of, expiry_of, failure_of, no_endpoint, refusal_of, too_late
 from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
+from .session import Session
 
 BATCH_BYTES_MAX = 2 * 1024 * 1024
 
@@ -55,6 +56,7 @@ class Engine:
         self._look_at_ns = 0
         """The next link check. A deadline may trigger a sweep before then."""
         self.reroutes = Reroutes()
+        self.session: Session | None = None
         self._incarnation = 0
         """The highest cluster incarnation seen."""
         self.search = LeaderSearch(addresses, self, options, self._wake_alarm)
@@ -302,7 +304,8 @@ class Engine:
         tried = self.endpoints.tried()
         for request in list(self._table.values()):
             self._fail(request, closing_of(request, tried))
-        return [ending for endpoint in self.endpoints for ending in endpoint.abort()]
+        tasks = [] if self.session is None else self.session.close()
+        return [*tasks, *(ending for endpoint in self.endpoints for ending in endpoint.abort())]
 
     def disown(self) -> None:
         """In a forked child: requests and connections stay the parent's, even if the child runs the same loop."""

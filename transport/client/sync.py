@@ -10,6 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
+from contextlib import AbstractContextManager
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from ...raft.core.errors import FencepostError
@@ -17,7 +18,9 @@ from ...raft.outbox.codec import Command
 from ...raft.ports import Answer, Wait
 from ..tls.credentials import Credentials
 from .api import Client
+from .claim import TTL_S
 from .requests import closed_error
+from .sync_holder import SyncLeader, lead_blocking
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -94,6 +97,19 @@ class SyncClient:
     discard = _blocking(Client.discard)
     call = _blocking(Client.call)
     call_all = _blocking(Client.call_all)
+
+    def lead(
+        self,
+        scope: str,
+        *,
+        ttl_s: float = TTL_S,
+        margin_s: float | None = None,
+        holder: str = "",
+        timeout_s: float | None = None,
+    ) -> AbstractContextManager[SyncLeader]:
+        """As :meth:`Client.lead`, except that a loss cannot interrupt the body: see :class:`SyncLeader`."""
+        campaign = self._client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
+        return lead_blocking(campaign, lambda work: self._worker().submit(work))
 
     def submit_many(
         self, commands: Iterable[Command], *, wait: Wait = Wait.DONE, window: int = 256, timeout_s: float | None = None
