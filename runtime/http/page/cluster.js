@@ -1,0 +1,128 @@
+// The cluster view: verdict, figures, nodes, resources, sources and history.
+
+import { action } from "./actions.js";
+import { post } from "./api.js";
+import {
+  badge, code, count, duration, empty, facts, h, href, link, muted, plural, section, shorten, sum, table, token,
+} from "./dom.js";
+import { lag } from "./health.js";
+import { leaderships, loadEvents, recentEvents } from "./timeline.js";
+
+const SAMPLES_KEPT = 120;
+const samples = [];
+
+/** Records one refresh for the sparklines. */
+export function sample({ best }) {
+  const resources = Object.values(best.resources);
+  const now = { at: performance.now() / 1000, commands: best.outbox.operations + best.outbox.forgotten };
+  const before = samples.at(-3) ?? samples[0];
+  now.rate = before ? Math.max(0, now.commands - before.commands) / (now.at - before.at) : null;
+  for (const field of ["pending", "in_doubt", "dead"]) now[field] = sum(resources, field);
+  if (samples.push(now) > SAMPLES_KEPT) samples.shift();
+}
+
+export const clusterView = {
+  load: loadEvents,
+  render: (cluster, events) => [
+    verdict(cluster),
+    h("div.figures",
+      figure("Commands per second", "rate", {}),
+      figure("Pending", "pending", { state: "pending" }),
+      figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
+      figure("Dead letters", "dead", { state: "dead" }, "bad")),
+    section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster)))),
+    section("Resources", resources(cluster, events?.activations ?? [])),
+    sources(named(cluster.best.sources ?? {})),
+    events && [leaderships(cluster, events), recentEvents(events)],
+  ],
+};
+
+const named = (object) => Object.entries(object).map(([name, each]) => ({ ...each, name }));
+
+function verdict({ leader, best, up, tone, verdict, findings, stale }) {
+  const voters = up.filter((node) => best.voters.includes(node.node_id)).length;
+  const majority = Math.floor(best.voters.length / 2) + 1;
+  let summary = "Nothing can be committed until one is elected.";
+  if (best.leader) summary = `${best.leader} ${leader ? "leads" : "was last known to lead"} in term ${best.term}.`;
+  return h(`div.card.verdict.${tone}`,
+    h("h1", { "aria-live": "polite" }, stale ? `Last seen: ${verdict.toLowerCase()}` : verdict),
+    h("p.muted", `${summary} ${voters} of ${plural(best.voters.length, "voter")} reachable, ${majority} needed.`),
+    findings.length > 0 && h("ul", findings.map((finding) => h("li", finding))));
+}
+
+function figure(label, field, filters, tone = "") {
+  const values = samples.map((each) => each[field]).filter((value) => value !== null);
+  const [last, top] = [values.at(-1), Math.max(1, ...values)];
+  const points = values.map((value, at) => `${(100 * at) / (values.length - 1 || 1)},${29 - (28 * value) / top}`);
+  return h(`a.card.figure.${last ? tone : ""}`, { href: href("commands", filters) },
+    muted(label), h("strong", count(last && Number(last.toFixed(last < 10 ? 1 : 0)))),
+    h("svg", { viewBox: "0 0 100 30", preserveAspectRatio: "none", "aria-hidden": "true" },
+      values.some(Boolean) && h("polyline", { points: points.join(" ") })));
+}
+
+function node(status, cluster) {
+  const name = status.node_id;
+  const card = (style, heading, body) =>
+    h(`article.card.node.${style}`, { "aria-label": name }, h("div.heading", h("h3", name), heading), body);
+  if (status.error) return card("down", badge("unreachable", "bad"), h("p.muted", shorten(status.error)));
+  const leads = status === cluster.leader;
+  const role = cluster.best.learners.includes(name) ? "learner" : status.role;
+  const transfer = role === "follower" && action(cluster, {
+    label: "Make leader",
+    question: `Make ${name} the leader?`,
+    consequence: `The leader lets running effects finish and hands over to ${name}, which claims every resource with `
+      + "a higher token. Commands wait briefly, and none is lost.",
+    send: () => post("cluster/transfer", { target: name }),
+    done: () => `${name} is now the leader.`,
+  });
+  const tone = leads ? "accent" : status.role === "follower" ? "" : "warn";
+  return card(leads ? "leads" : "", [badge(role, tone), transfer], facts({
+    Term: count(status.term),
+    Applied: count(status.applied_index),
+    Lag: count(lag(status, cluster)),
+    Uptime: duration(status.uptime_s),
+    "Disk free": `${(status.disk.free_bytes / 2 ** 30).toFixed(1)} GiB`,
+    Version: status.version,
+  }));
+}
+
+function stateBadge(state) {
+  if (state === "follower") return badge("no leader", "warn");
+  return badge(state, { active: "good", unavailable: "bad" }[state] ?? "warn");
+}
+
+function resources({ best, up }, activations) {
+  const rows = named(best.resources);
+  if (!rows.length) return empty("No resources are configured.");
+  return table(rows, {
+    "Resource.wide": (row) => [link(row.name, "commands", { resource: row.name }), " ", muted(row.kind)],
+    State: (row) => stateBadge(row.activation),
+    Guarantee: (row) => [row.guarantee, row.fence_mode && muted(` · ${row.fence_mode.mode}`)],
+    Fence: (row) => {
+      const claim = row.guarantee === "fenced" && activations.findLast((each) => each.resource === row.name);
+      return claim ? [code(token(claim.token)), muted(` by ${claim.holder.split("/")[0]}`)] : muted("–");
+    },
+    "Pending.number": (row) => count(row.pending),
+    "Running.number": (row) => count(row.in_flight),
+    "Stale refusals.number": (row) => count(sum(up.map((node) => node.resources[row.name] ?? {}), "stale_refusals")),
+  });
+}
+
+function sources(rows) {
+  const refused = rows.flatMap((source) => source.refused_rows.map((row) => ({ ...row, source: source.name })));
+  return rows.length > 0 && section("Sources",
+    table(rows, {
+      "Source.wide": (row) => [row.name, " ", muted(row.kind)],
+      State: (row) => stateBadge(row.state),
+      "Backlog.number": (row) => count(row.backlog),
+      "Oldest row.number": (row) => duration(row.backlog ? row.oldest_s : null),
+      "Refused.number": (row) => count(row.refused),
+      "Relayed.number": (row) => count(row.relayed),
+    }),
+    refused.length > 0 && table(refused, {
+      "Refused row": (row) => `${row.source} #${row.id}`,
+      Command: (row) => code(row.operation_id),
+      Lane: (row) => code(row.lane),
+      "Error.wide": (row) => shorten(row.error),
+    }));
+}

@@ -1,0 +1,142 @@
+// Routing, polling, sign-in and the connection's state.
+
+import { credential, get } from "./api.js";
+import { clusterView, sample } from "./cluster.js";
+import { commandsView, commandView } from "./commands.js";
+import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
+import { assess } from "./health.js";
+import { scopesView } from "./scopes.js";
+
+const POLL_MS = 1000;
+const SLOW_POLL_MS = 10000;
+const TYPING_MS = 250;
+const VIEWS = { cluster: clusterView, commands: commandsView, command: commandView, scopes: scopesView };
+const main = document.querySelector("main");
+
+let cluster = null;
+let failure = null; // Of the last request for the cluster.
+let route = null; // The view's name and query, and the data or error that it loaded.
+
+const denied = () => [401, 403].includes(failure?.status);
+// Rows must not move away while the viewer aims at one.
+const paused = () => Boolean(main.querySelector(".list a:hover, .list a:focus-visible"));
+
+/** Repeats `load` and hands its result to `accept`. Returns a function that restarts it, dropping answers under way. */
+function poller(load, accept, backoff) {
+  let latest;
+  return function restart(delay = 0) {
+    clearTimeout(latest);
+    const own = setTimeout(async () => {
+      const started = performance.now();
+      const [data, error] = await load().then((value) => [value, null], (reason) => [null, reason]);
+      if (own !== latest) return;
+      accept(data, error);
+      const rest = document.hidden ? SLOW_POLL_MS : error ? 0 : backoff * (performance.now() - started);
+      if (!denied()) restart(Math.min(Math.max(POLL_MS, rest), SLOW_POLL_MS));
+      render();
+    }, delay);
+    latest = own;
+  };
+}
+
+const refreshCluster = poller(async () => assess(await get("cluster")), (data, error) => {
+  if (data && (!cluster || failure || data.leader?.term !== cluster.leader?.term)) refreshView();
+  failure = error;
+  if (data) sample(data);
+  if (denied()) cluster = route.data = null;
+  else cluster = data ? { ...data, received: Date.now() } : cluster && { ...cluster, stale: true };
+}, 0);
+
+// A search can be expensive for the node, so slow requests are repeated less often.
+const refreshView = poller(async () => cluster && VIEWS[route.name].load(cluster, route.query), (data, error) => {
+  route.error = error;
+  if (data && !(route.loaded && paused())) Object.assign(route, { data, loaded: true });
+}, 4);
+
+function refresh() {
+  refreshCluster();
+  refreshView();
+}
+
+function render() {
+  const state = denied() ? "Sign in" : failure ? "Disconnected" : cluster?.verdict ?? "Connecting";
+  document.title = `${state} · ${cluster?.cluster_id ?? "fencepost"}`;
+  main.classList.toggle("stale", Boolean(cluster?.stale));
+  for (const tab of document.querySelectorAll("nav a")) {
+    tab.ariaCurrent = tab.hash.startsWith(`#${route.name}`) ? "page" : null;
+  }
+  update(document.querySelector("#session"), !denied() && session(state));
+  update(document.querySelector("#connection"), !denied() && connection());
+  if (denied()) update(main, signIn());
+  else if (cluster) update(main, VIEWS[route.name].render(cluster, route.data, route.query));
+}
+
+function session(state) {
+  const signOut = () => {
+    credential.clear();
+    location.reload();
+  };
+  return [
+    badge(state, failure ? "bad" : cluster?.tone),
+    cluster && [
+      muted(cluster.cluster_id, " via ", cluster.node),
+      muted(paused() ? "list paused" : ["updated ", time(cluster.received * 1e6)]),
+      h("span", { title: `Roles: ${cluster.caller.roles.join(", ")}` }, cluster.caller.name),
+    ],
+    credential.get() && h("button", { onclick: signOut }, "Sign out"),
+  ];
+}
+
+function connection() {
+  if (failure) {
+    return h("p.notice.bad", h("b", "Disconnected: "), `${failure.message}. `,
+      cluster && ["This is the state at ", time(cluster.received * 1e6), ". "], "Retrying; other nodes may still be up.");
+  }
+  if (route.error) return problem(route.error);
+  return cluster && !cluster.leader && route.name !== "cluster"
+    && h("p.notice.warn", `No leader is confirmed. This is what ${cluster.node} knows, which may be out of date.`);
+}
+
+function signIn() {
+  const onsubmit = ({ target }) => {
+    credential.set(target.elements.token.value.trim());
+    refreshCluster();
+  };
+  const field = { name: "token", type: "password", required: true, autofocus: true, pattern: "\\s*[!-~]+\\s*" };
+  return h("form.card", { id: "sign-in", onsubmit },
+    h("h1", "Sign in"),
+    h("label", "Token", h("input", field)),
+    h("button.primary", "Sign in"),
+    h("p.muted", "Create a token with ", code("fencepost token create NAME --role read"), ". It is kept until you close this tab. ",
+      "To use a client certificate instead, import it into your browser and restart the browser."),
+    (credential.get() || failure.status === 403) && problem(failure));
+}
+
+function navigate() {
+  const [name, ...query] = location.hash.slice(1).split("?");
+  route = {
+    name: Object.hasOwn(VIEWS, name) ? name : "cluster",
+    query: Object.fromEntries(new URLSearchParams(query.join("?"))),
+  };
+  main.replaceChildren();
+  render();
+  refreshView();
+}
+
+main.addEventListener("submit", (event) => event.preventDefault());
+main.addEventListener("input", ({ target: { form } }) => {
+  if (!form?.matches(".filters")) return;
+  route.query = Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+  route.loaded = false;
+  history.replaceState(null, "", href(route.name, route.query));
+  refreshView(TYPING_MS);
+});
+addEventListener("hashchange", () => {
+  navigate();
+  main.focus({ preventScroll: true });
+  scrollTo(0, 0);
+});
+addEventListener("changed", refresh);
+document.addEventListener("visibilitychange", refresh);
+navigate();
+refreshCluster();
