@@ -108,6 +108,13 @@ resource = FencepostGroup(
     },
 )
 
+source = FencepostGroup(
+    "source",
+    help="Set up outbox tables in your database.",
+    examples=("fencepost source init shop --config n1.toml", "fencepost source init shop --config n1.toml --sql"),
+    lazy={"init": ".commands.source:init"},
+)
+
 check = FencepostGroup(
     "check",
     help="Health checks: exit code 0 or 8.",
@@ -183,6 +190,7 @@ debug = FencepostGroup(
         "submit": ".commands.submit:submit",
         "command": command,
         "resource": resource,
+        "source": source,
         "log": log,
         "snapshot": snapshot,
         "proxy": ".commands.proxy:proxy",

@@ -57,6 +57,7 @@ from ..transport.address import dialable
 from ..transport.handshake import LocalNode
 from ..transport.peer_link import LinkStatus
 from .peer_addresses import PeerAddresses
+from .sources.coordinator import Source, SourceCoordinator
 
 _LOG = get_logger("fencepost")
 
@@ -97,6 +98,7 @@ class Ports:
     """The application's state machine."""
     queries: Mapping[str, Callable[[dict[str, Any]], Any]] = field(default_factory=dict)
     """Reads of that machine, by method name."""
+    sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Drives the log store, which by default runs its own thread."""
     while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
@@ -208,6 +210,9 @@ class AssembledNode:
         log = CommandLog(loop, settings.log_commands)
         for observer in (self.peers, self.effects, self.service, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
+        self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
+        if ports.sources:
+            loop.observe(self.sources)
 
     def _recover(self, ports: Ports) -> None:
         directory, settings, options = self.directory, self.settings, self.settings.options
@@ -272,6 +277,7 @@ class AssembledNode:
             },
             links=self._links,
             resources=effects.status,
+            sources=lambda: self.sources.status(),
             waiting_reason=effects.waiting_reason,
             leader_address=address,
             addresses=self._addresses,

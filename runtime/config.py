@@ -19,6 +19,7 @@ from ..raft.effects.policy import RetryPolicy
 from ..raft.node.command_log import Lines
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
+from .sources.settings import SourceSettings
 from .tls import TlsSettings
 
 
@@ -187,6 +188,7 @@ class NodeConfiguration:
     outbox: OutboxConfiguration = field(default_factory=OutboxConfiguration)
     tls: TlsSettings = field(default_factory=TlsSettings)
     resources: Mapping[str, ResourceSettings] = field(default_factory=dict)
+    sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     source: Path = Path()
     """The file it was read from."""
 
@@ -223,4 +225,5 @@ def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any]
     """
     described = {name: resource.definition() for name, resource in configuration.resources.items()}
     described.update(more or {})
+    described.update({f"source {name}": {"kind": each.kind} for name, each in configuration.sources.items()})
     return hashlib.blake2b(values.encode(described), digest_size=8).hexdigest()

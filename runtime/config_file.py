@@ -27,6 +27,7 @@ from ..resources.common.settings import (
 )
 from ..resources.registry import calling, find_kind
 from .config import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration
+from .sources.settings import read_sources
 
 _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
 
@@ -103,7 +104,7 @@ def _read(
     document: Document, overrides: Mapping[str, Mapping[str, tuple[str, str]]], source: Path
 ) -> NodeConfiguration | None:
     root = document.root
-    document.unknown_keys(root, [*SECTIONS, "peers", "resources"], [])
+    document.unknown_keys(root, [*SECTIONS, "peers", "resources", "sources"], [])
     sections: dict[str, Any] = {
         name: document.section(section, document.table(root, [name]), [name], overrides=overrides[name])
         for name, section in SECTIONS.items()
@@ -120,6 +121,7 @@ def _read(
     peers = _read_peers(document, sections["node"])
     if sections["raft"] is not None:
         _check_timing(document, sections["raft"])
+    sections["sources"] = read_sources(document)
     tables = document.table(root, ["resources"])
     resources = {name: found for name in tables if (found := _read_resource(document, tables, name)) is not None}
     return None if document.problems else NodeConfiguration(**sections, peers=peers, resources=resources, source=source)

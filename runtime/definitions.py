@@ -32,4 +32,6 @@ def check_definitions(configuration: NodeConfiguration) -> tuple[list[str], list
         with calling(settings.kind, name):
             for key, text, warning in settings.check(os.environ):
                 (warnings if warning else problems).append(f"resources.{name}{key and '.'}{key}: {text}")
+    for source in configuration.sources.values():
+        warnings += source.warnings(os.environ)
     return problems, warnings

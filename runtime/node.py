@@ -29,6 +29,7 @@ from .assembly import AssembledNode, Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
 from .definitions import make_resources
 from .parts import Parts
+from .sources.coordinator import Source
 from .tls import load_tls, plain_warnings, tls_status
 
 _LOG = get_logger("fencepost")
@@ -55,6 +56,7 @@ class ComposedNode(AssembledNode):
         self.tls = load_tls(configuration)
         parts = parts or Parts()
         event_loop = asyncio.get_running_loop()
+        sources = {name: Source(each.kind, each.connector(os.environ)) for name, each in configuration.sources.items()}
         directory = DataDirectory.open(
             configuration.node.data_dir,
             cluster_id=configuration.cluster.id,
@@ -71,6 +73,7 @@ class ComposedNode(AssembledNode):
             runner=lambda name: ThreadRunner(event_loop, f"fencepost-{name}"),
             runtime=lambda: parts.runtime(event_loop, self._close_resources),
             resources=lambda: {**make_resources(configuration, os.environ), **parts.resources},
+            sources=sources,
             machine=PlainLog() if parts.machine is None else parts.machine,
             while_loading=while_loading,
         )
@@ -151,6 +154,7 @@ class ComposedNode(AssembledNode):
             self._listener.close,
             self.transport.close,
             *(() if self.tls is None else (self.tls.close,)),
+            self.sources.close,
             self.runtime.close,
             self.export.close,
             self.snapshots.close,

@@ -15,7 +15,7 @@ from ..app import Session, subcommand
 from ..output import Column, Renderer, retention_text
 from .membership import best_informed, member_lines, members_by, part_of, sent_snapshots, unlisted
 from .parameters import interval_option
-from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings, tls_lines
+from .status_notes import blocked_lane_lines, blocked_lanes, clock_warnings, guarantee_warnings, source_lines, tls_lines
 from .upgrade import level_lines
 
 STATUS_TIMEOUT_S = 2.0
@@ -75,6 +75,7 @@ def show(render: Renderer, body: Mapping[str, Any]) -> None:
     footer += level_lines(body)
     footer += tls_lines(body["nodes"], render)
     footer += blocked_lane_lines(body["blocked_lanes"])
+    footer += source_lines(body["sources"])
     render.show("Status", body, _COLUMNS, rows="nodes", footer=footer)
     for warning in body["warnings"]:
         render.warning(warning)
@@ -94,6 +95,7 @@ def summarise(answers: Mapping[str, Any]) -> dict[str, Any]:
         "blocked_lanes": blocked_lanes(newest),
         "feature_level": newest.get("feature_level", 1),
         "supported_level": newest.get("supported_level", 1),
+        "sources": newest.get("sources", {}),
         "clock": newest.get("clock"),
         "warnings": [
             *_warnings(bodies),

@@ -63,6 +63,18 @@ def tls_lines(rows: Sequence[Mapping[str, Any]], render: Renderer) -> Iterator[s
         yield f"TLS: {mode}; next certificate expiry: {first}, {render.time(expires_s * 10**9)}"
 
 
+def source_lines(sources: Mapping[str, Any]) -> Iterator[str]:
+    for name, each in sources.items():
+        line = f"source {name}: {'no leader reports it' if each['state'] == 'follower' else each['state']}"
+        if each["backlog"] is not None:
+            line += f", backlog {each['backlog']:,}, oldest {_span(each['oldest_s'])}, refused {each['refused']:,}"
+        yield f"{line}: {each['last_error']}".removesuffix(": ")
+        for row in each["refused_rows"]:
+            yield f"  row {row['id']}, lane {row['lane']!r}: {row['error'][:_ERROR_LENGTH_MAX]!r}"
+        if each["refused"]:
+            yield "  in fencepost_outbox, correct each row and set its error to NULL, or delete it"
+
+
 def guarantee_warnings(status: Mapping[str, Any]) -> Iterator[str]:
     for name, each in status.get("resources", {}).items():
         if reason := each.get("guarantee_reason"):

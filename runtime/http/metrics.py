@@ -51,7 +51,7 @@ class _Scrape:
 def scrape(node: AssembledNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
-    for section in (_node, _peers, _disk, _elections, _scopes, _commands, _resources, _effects):
+    for section in (_node, _peers, _disk, _elections, _scopes, _commands, _resources, _sources, _effects):
         section(out, node)
     registry.register(out)
     return generate_latest(registry), CONTENT_TYPE_LATEST
@@ -213,6 +213,22 @@ def _resources(out: _Scrape, node: AssembledNode) -> None:
             would_reject.add(report["would_reject"], resource=name)
         blocked.add(status["blocked_lanes"]["count"], resource=name)
         in_flight.add(status["in_flight"], resource=name)
+
+
+def _sources(out: _Scrape, node: AssembledNode) -> None:
+    families = {
+        "relayed": out.counter("source_relayed", "Rows that this node has committed to the log."),
+        "backlog": out.gauge("source_backlog_rows", "Rows in the outbox table, as the leader last counted."),
+        "oldest_s": out.gauge("source_oldest_seconds", "Age of the oldest row in the outbox table."),
+        "refused": out.gauge("source_refused_rows", "Rows in the outbox table that have an error."),
+    }
+    up = out.gauge("source_up", "On the leader: 1 while it can relay the source.")
+    for name, status in node.sources.status().items():
+        if status["state"] != "follower":
+            up.add(status["state"] == "active", source=name)
+        for key, family in families.items():
+            if status[key] is not None:
+                family.add(status[key], source=name)
 
 
 def _effects(out: _Scrape, node: AssembledNode) -> None:

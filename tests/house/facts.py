@@ -55,8 +55,9 @@ KINDS: dict[str, tuple[str, str]] = {
         "`status`",
         "`leader` (null, or node, term, confirmed, agree, voters), `nodes`, `members` (voters, outgoing, learners, "
         "joint), `last_election`, `outbox` (null, or operations, forgotten, retention_ns, retention_count, "
-        "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `clock`, `warnings`",
+        "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`",
     ),
+    "SourceInit": ("`source init`", "`source`, `executed`, `sql`"),
     "Submission": ("`submit`", "id, resource, effect, lane, wait, state, replayed, index, term, result, error"),
     "BulkSummary": (
         "`submit --bulk`",
@@ -249,6 +250,16 @@ LIMITS = {
         ("raft.effects.timeouts:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
         ("raft.effects.resource_session:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
         ("resources.sqlite.tables:REFUSALS_KEPT", "Rejected writes kept in SQLite", "Oldest dropped"),
+    ],
+    "Sources": [
+        ("runtime.sources.table:BATCH_ROWS", "Rows per batch", ""),
+        ("runtime.sources.table:BATCH_BYTES", "Payloads per batch", ""),
+        ("runtime.sources.table:TEXT_BYTES_MAX", "A payload's text before it is normalised", "COMMAND_INVALID"),
+        ("runtime.sources.table:REFUSED_SHOWN", "Refused rows listed", "Only counted"),
+        ("runtime.sources.window:LANE_COMMANDS_MAX", "Unfinished commands per lane", "Rows wait"),
+        ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Unfinished commands per resource", "Rows wait"),
+        ("runtime.sources.window:COMMAND_BYTES", "Payload that counts as one more command", ""),
+        ("runtime.sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
     ],
     "Embedded nodes": [
         ("runtime.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),

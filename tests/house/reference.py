@@ -19,6 +19,7 @@ from fencepost.resources.common.settings import Setting, format_duration, format
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime import config
 from fencepost.runtime.proxy.settings import ProxySettings
+from fencepost.runtime.sources.settings import KINDS as SOURCE_KINDS
 
 from . import facts
 from .tree import ROOT
@@ -142,6 +143,9 @@ def _configuration() -> Iterator[str]:
     yield from _by_kind(_KINDS)
     yield "## [resources.NAME.effects.EFFECT]\n"
     yield from _by_kind({kind: each.effect_type for kind, each in _KINDS.items()})
+    yield "## [sources.NAME]\n"
+    yield "Every [source](../sources.md) needs a `kind`: `postgres` or `sqlite`.\n"
+    yield from _by_kind(SOURCE_KINDS)
     yield "## [proxy]\n"
     yield facts.PROXY
     yield from _settings(ProxySettings)

@@ -15,6 +15,7 @@ WORDS_MAX = {
     "docs/lifecycle.md": 1_200,
     "docs/resources/*.md": 700,
     "docs/http.md": 700,
+    "docs/sources.md": 950,
     "docs/python.md": 1_500,
     "docs/embedding.md": 1_500,
     "docs/testing.md": 1_500,

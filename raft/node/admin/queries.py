@@ -45,6 +45,7 @@ class NodeQueries:
     disk: Callable[[], dict[str, Any]]
     happened: Callable[[int], list[dict[str, Any]]]
     """This node's local events after the given number."""
+    sources: Callable[[], dict[str, dict[str, Any]]] = dict
 
     def __post_init__(self) -> None:
         self._started_at = self.loop.now()
@@ -93,6 +94,7 @@ class NodeQueries:
             "disk": self.disk(),
             "clock": self.loop.cluster_time.status(),
             "resources": resources,
+            "sources": self.sources(),
             "undefined": {
                 name: len(waiting)
                 for name, waiting in self.machine.pending.items()
