@@ -15,6 +15,7 @@ import sqlite3
 import time
 from collections.abc import Callable
 from functools import partial
+from urllib.parse import quote, unquote_to_bytes
 
 from ...raft.core.errors import (
     Busy,
@@ -70,7 +71,7 @@ class FencedProxy:
         self._answer_bytes_max = settings.answer_bytes_max
         self._authorization = authorization
         self._durably = Writer(marks)
-        self._under_way: dict[asyncio.Future[None], FencingToken] = {}
+        self._under_way: dict[asyncio.Future[None], Bearer] = {}
         self._sent: set[str] = set()
         """Operations that this process has marked and not yet settled."""
         self._stopping = False
@@ -118,7 +119,7 @@ class FencedProxy:
             if bearer is None:
                 raise TokenMissing("a claim needs a token")
             before = await self._durably(lambda: self._marks.claim(bearer, time.time_ns()))
-            await self._after_lower(bearer.token)
+            await self._after_lower(bearer)
             counts = await self._durably(self._marks.counts)
             _LOG.info("fence claimed", token=str(bearer.token), holder=bearer.holder)
             previous = None if before is None or before.token.term == 0 else before
@@ -157,7 +158,7 @@ class FencedProxy:
             return await self._pass(request)
         # A claim with a higher token either precedes the mark, which is then refused, or waits for this request.
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._under_way[done] = bearer.token
+        self._under_way[done] = bearer
         try:
             return await self._marked(request, bearer, _operation_id(request))
         finally:
@@ -180,7 +181,7 @@ class FencedProxy:
             )
         self._sent.add(operation_id)
         try:
-            await self._after_lower(bearer.token)
+            await self._after_lower(bearer)
             return await self._forward(request, operation_id)
         finally:
             self._sent.discard(operation_id)
@@ -216,9 +217,10 @@ class FencedProxy:
             _LOG.error("mark not settled", operation=operation_id, error=str(error))
             raise OutcomeUnknown(f"the outcome of {operation_id!r} could not be stored: {error}") from error
 
-    async def _after_lower(self, token: FencingToken) -> None:
+    async def _after_lower(self, bearer: Bearer) -> None:
         """Wait for requests in flight with lower tokens. Each has a timeout, and the fence refuses new ones."""
-        lower = [done for done, each in self._under_way.items() if each < token]
+        scope, token = bearer.scope, bearer.token
+        lower = [done for done, each in self._under_way.items() if each.scope == scope and each.token < token]
         if lower:
             await asyncio.wait(lower)
 
@@ -289,14 +291,19 @@ def _answer_of(stored: Stored, *, replayed: bool = False) -> HttpAnswer:
 def _bearer(request: HttpRequest) -> Bearer | None:
     """None without token headers. Raises :class:`CommandInvalid` if they are incomplete or malformed."""
     shown = [request.header(f"x-fencepost-{name}") for name in ("cluster", "token", "holder")]
+    scope = quote(unquote_to_bytes(request.header("x-fencepost-scope").encode("latin-1")))  # One spelling per scope.
+    if scope and shown[2]:
+        raise CommandInvalid("send X-Fencepost-Scope with a scope's token, or X-Fencepost-Holder with an executor's")
+    shown[2] = shown[2] or scope
     if not any(shown):
         return None
     found = _TOKEN.fullmatch(shown[1])
     if not all(shown) or found is None or max(int(found[1]), int(found[2])) >= 1 << 63:
         raise CommandInvalid(
-            "X-Fencepost-Cluster, X-Fencepost-Token (incarnation.term, decimal) and X-Fencepost-Holder are all needed"
+            "X-Fencepost-Cluster, X-Fencepost-Token (incarnation.term, decimal) and X-Fencepost-Holder are all needed; "
+            "with a scope's token, send X-Fencepost-Scope instead of X-Fencepost-Holder"
         )
-    return Bearer(shown[0], FencingToken(int(found[1]), int(found[2])), shown[2])
+    return Bearer(shown[0], FencingToken(int(found[1]), int(found[2])), shown[2], scope)
 
 
 def _operation_id(request: HttpRequest) -> str:
