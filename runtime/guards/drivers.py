@@ -1,0 +1,157 @@
+"""Executes a guard on the caller's own connection. Drivers are recognised by name, so none has to be installed."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+
+from ...raft.coordination.token import ScopeToken
+from ...raft.core.errors import ConfigurationError, FenceError
+from . import scripts
+from .tokens import check_scope, token_fields
+
+_SQLITE_TABLE = """CREATE TABLE IF NOT EXISTS main.fencepost_scopes (
+    scope TEXT PRIMARY KEY, cluster TEXT NOT NULL, incarnation INTEGER NOT NULL, log_index INTEGER NOT NULL
+) WITHOUT ROWID"""
+_SQLITE_WRITE = "INSERT OR {} INTO main.fencepost_scopes VALUES (?, ?, ?, ?)"
+_SQLITE_READ = "SELECT cluster, incarnation, log_index FROM main.fencepost_scopes WHERE scope = ?"
+
+
+def guard(connection: object, token: ScopeToken) -> None:
+    """Let the current transaction commit only if no higher token of this scope has committed before it.
+
+    ``connection`` is one of sqlite3, psycopg, psycopg2, Django or SQLAlchemy, a SQLAlchemy session, or a redis-py
+    pipeline, which is switched to MULTI. Call it in every transaction, before the first write.
+
+    Raises :class:`StaleLeader` or :class:`WrongCluster`, and :class:`ConfigurationError` in autocommit.
+    """
+    token_fields(token)
+    target: Any = connection
+    if _is(target, "sqlalchemy", "Session", "scoped_session"):
+        target = target.connection()
+    with _translating(token):
+        if isinstance(target, sqlite3.Connection):
+            try:
+                _sqlite(target, token)
+            except FenceError:
+                target.rollback()  # A deposed holder must not keep the write lock.
+                raise
+        elif _is(target, "redis.client", "Pipeline"):
+            for command in _redis_commands(target, token):
+                target.immediate_execute_command(*command)
+        elif _is(target, "sqlalchemy", "Connection") and target.dialect.name == "postgresql":
+            if not target.exec_driver_sql(scripts.POSTGRES_INSTALLED).first():
+                target.exec_driver_sql(scripts.POSTGRES)
+            target.exec_driver_sql(_postgres_call(token)).close()
+        elif _is(target, "sqlalchemy", "Connection") and target.dialect.driver == "pysqlite":
+            if not target.in_transaction():
+                target.begin()
+            _sqlite(target.connection.driver_connection, token)
+        elif (vendor := getattr(target, "vendor", "")) == "sqlite":  # Django
+            target.ensure_connection()
+            _sqlite(target.connection, token)
+        elif vendor == "postgresql" or _is(target, "psycopg", "Connection", "connection"):
+            with target.cursor() as cursor:
+                cursor.execute(scripts.POSTGRES_INSTALLED)
+                if not cursor.fetchall():
+                    cursor.execute(scripts.POSTGRES)
+                cursor.execute(_postgres_call(token))
+                cursor.fetchall()  # In pipeline mode, this waits for the answer.
+        else:
+            raise _unsupported(target, "guard", "await guard_async() for an asyncio driver")
+
+
+async def guard_async(connection: object, token: ScopeToken) -> None:
+    """:func:`guard` for asyncpg, and for the asyncio classes of psycopg, redis-py and SQLAlchemy (on PostgreSQL)."""
+    token_fields(token)
+    target: Any = connection
+    with _translating(token):
+        if _is(target, "sqlalchemy", "AsyncSession", "AsyncConnection"):
+            await target.run_sync(guard, token)
+        elif _is(target, "redis.asyncio.client", "Pipeline"):
+            for command in _redis_commands(target, token):
+                await target.immediate_execute_command(*command)
+        elif _is(target, "asyncpg", "Connection", "PoolConnectionProxy"):
+            if await target.execute(scripts.POSTGRES_INSTALLED) == "SELECT 0":
+                await target.execute(scripts.POSTGRES)
+            await target.execute(_postgres_call(token))
+        elif _is(target, "psycopg", "AsyncConnection"):
+            if not await (await target.execute(scripts.POSTGRES_INSTALLED)).fetchall():
+                await target.execute(scripts.POSTGRES)
+            await (await target.execute(_postgres_call(token))).fetchall()
+        else:
+            raise _unsupported(target, "guard_async", "guard() for a blocking driver")
+
+
+def _sqlite(connection: sqlite3.Connection, token: ScopeToken) -> None:
+    if not connection.in_transaction:
+        if connection.isolation_level is None or getattr(connection, "autocommit", None) is True:
+            raise _autocommit()
+        connection.execute("BEGIN IMMEDIATE")
+    row = (token.scope, token.cluster, token.incarnation, token.index)
+    with closing(connection.cursor()) as cursor:
+        cursor.row_factory = None
+        try:
+            # Write first: a transaction that has already read does not wait for the write lock.
+            cursor.execute(_SQLITE_WRITE.format("IGNORE"), row)
+        except sqlite3.OperationalError as error:
+            if not str(error).startswith("no such table"):
+                raise
+            cursor.execute(_SQLITE_TABLE).execute(_SQLITE_WRITE.format("IGNORE"), row)
+        cluster, *numbers = cursor.execute(_SQLITE_READ, row[:1]).fetchone()
+        # The connection's text_factory may return bytes.
+        if check_scope(token, (cluster.decode() if isinstance(cluster, bytes) else cluster, *numbers)):
+            cursor.execute(_SQLITE_WRITE.format("REPLACE"), row)
+
+
+def _postgres_call(token: ScopeToken) -> str:
+    """Hexadecimal literals, because each driver has its own placeholders."""
+    values = (f"convert_from(decode('{field.encode().hex()}', 'hex'), 'UTF8')" for field in token_fields(token))
+    return f"SELECT fencepost_scopes.guard({', '.join(values)})"
+
+
+def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...]]:
+    """Yields commands to execute immediately, then starts the transaction."""
+    if pipeline.command_stack or pipeline.explicit_transaction:
+        raise ConfigurationError("the guard starts the transaction: call it instead of multi(), before any write")
+    key = f"fencepost:scope:{{{token.scope}}}"
+    check = ("EVAL", scripts.REDIS, 1, key, token.cluster, str(token))
+    yield check  # Raising the fence after WATCH would abort this transaction.
+    yield "WATCH", key
+    yield check
+    pipeline.multi()
+
+
+@contextmanager
+def _translating(token: ScopeToken) -> Iterator[None]:
+    """Turn a server's refusal, in any driver's exception, into fencepost's."""
+    try:
+        yield
+    except Exception as error:
+        message = str(error).partition("\n")[0]  # Further lines may quote the script.
+        if found := scripts.REFUSAL.search(message):
+            check_scope(token, (found[3], found[1], found[2]))
+        if scripts.AUTOCOMMIT in message:
+            raise _autocommit() from None
+        raise
+
+
+def _is(value: object, module: str, *names: str) -> bool:
+    return any(each.__module__.startswith(module) and each.__name__ in names for each in value.__class__.__mro__)
+
+
+def _autocommit() -> ConfigurationError:
+    return ConfigurationError(
+        f"{scripts.AUTOCOMMIT}: in autocommit, a successor could write between the check and your statement",
+        next_step="begin a transaction, then call the guard and write on the same connection",
+    )
+
+
+def _unsupported(value: object, function: str, other: str) -> TypeError:
+    kind = f"{type(value).__module__}.{type(value).__name__}"
+    return TypeError(
+        f"{function}() cannot guard this {kind}: pass the SQLite or PostgreSQL connection or the Redis pipeline "
+        f"that will write, and use {other}"
+    )
