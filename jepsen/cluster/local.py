@@ -180,9 +180,16 @@ class LocalCluster:
             initial_level=initial_level,
         )
         self.credentials = self.credentials_of(ADMIN) if tls else None
-        self._questions = Client(
-            list(self.endpoints.values()), timeout_s=QUESTION_TIMEOUT_S, credentials=self.credentials
-        )
+        self._questions = self._status_client()
+
+    def _status_client(self) -> Client:
+        return Client(list(self.endpoints.values()), timeout_s=QUESTION_TIMEOUT_S, credentials=self.credentials)
+
+    async def use(self, credentials: Credentials) -> None:
+        """Connect with these credentials from now on."""
+        await self._questions.close()
+        self.credentials = credentials
+        self._questions = self._status_client()
 
     def credentials_of(self, name: str) -> Credentials:
         folder = self.folder / TLS_FOLDER

@@ -176,6 +176,9 @@ class ServerLayer(TlsLayer):
         self._paused = False
         self._await_turn()
 
+    def eof_received(self) -> bool | None:
+        return self._plain and self._inner.eof_received()
+
     def authenticated(self) -> None:
         """The client has proved who it is, for example by a token."""
         self.known = self.established

@@ -1,0 +1,85 @@
+"""The cert commands, cluster init --tls, and where a command finds its credentials."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from fencepost.cli.client_settings import resolve
+
+from .running import run, run_json
+
+
+@pytest.fixture(autouse=True)
+def initialised(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    result = run("cluster", "init", "--tls", "--nodes", "n1=n1.invalid:7001", "--out", ".")
+    assert (result.exit_code, result.stderr) == (0, "")
+
+
+def certificates(line):
+    return run_json("cert", *line.split())[1]["certificates"]
+
+
+def test_renewal_keeps_roles_hosts_and_file_mode_and_replaces_the_key():
+    key = Path("tls/n1.key")
+    assert {path.stat().st_mode & 0o777 for path in key.parent.glob("*.key")} == {0o600}
+    key.chmod(0o640)
+    before = key.read_text()
+    (renewed,) = certificates("renew n1 --host 192.0.2.1")
+    assert (renewed["roles"], renewed["hosts"]) == (["peer"], ["n1.invalid", "192.0.2.1"])
+    assert (key.read_text() != before, key.stat().st_mode & 0o777) == (True, 0o640)
+    assert run("node", "check-config", "n1.toml").exit_code == 0
+    shutil.copy("tls/admin.key", key)
+    assert run("node", "check-config", "n1.toml").exit_code == 9
+
+
+def test_an_old_authority_stays_while_a_certificate_needs_it():
+    new, _ = certificates("renew ca")
+    certificates("renew n1")
+    assert "old authority: admin;" in run("cert", "renew", "ca", "--finish").stderr
+    certificates("renew admin")
+    assert certificates("renew ca --finish") == [new]
+
+
+def test_mistakes_are_named_and_write_nothing():
+    before = certificates("show")
+    for line, cause in {
+        "cert issue admin --role read": "exists",
+        "cert issue ../shop --role read": "not a name",
+        "cert issue shop --role root": "not a role",
+        "cert issue n2 --role peer": "--host",
+        "cert issue n2 --role peer --host n2:7001": "not a host name",
+        "cert issue n2 --role peer --host 0.0.0.0": "not a host name",
+        "cert issue shop --role read --dir nowhere": "cert issue ca",
+        "cert renew admin nobody": "cannot read",
+        "cert renew ca n1": "alone",
+        "cert show tls/ca.key": "no PEM certificate",
+        "status --token-file fpt_secret": "cannot read the token file (flag --token-file)",
+        "cluster init --tls --nodes ca=ca.invalid:1 --out other": "needs that name",
+    }.items():
+        result = run(*line.split())
+        assert (line, result.exit_code in (2, 9), cause in result.stderr) == (line, True, True)
+        assert "fpt_secret" not in result.output
+    assert certificates("show") == before
+
+
+@pytest.mark.parametrize(
+    ("nodes", "warns"), [("n1=n1.invalid:1", True), ("n1=n1.invalid:1 --insecure", False), ("n1=localhost:1", False)]
+)
+def test_plain_connections_beyond_loopback_warn_until_accepted(nodes, warns):
+    for line in (f"cluster init --out plain --nodes {nodes}", "node check-config plain/n1.toml"):
+        result = run(*line.split())
+        assert (result.exit_code, "insecure = true" in result.stderr) == (0, warns)
+    assert "missing: cert, key" in run("node", "check-config", "plain/n1.toml", "--set", "tls.ca=ca.crt").stderr
+
+
+def test_an_identity_comes_from_one_source_and_paths_start_at_their_file(tmp_path):
+    with_token = resolve({}, {"FENCEPOST_ACCESS_TOKEN": "secret"})
+    assert (with_token.ca, with_token.cert, with_token.access_token) == (Path("tls/ca.crt"), "", "secret")
+    assert "secret" not in repr(with_token)
+    with_cert = resolve({"cert": "shop.pem"}, {"FENCEPOST_ACCESS_TOKEN": "secret"})
+    assert (with_cert.key, with_cert.access_token) == ("", "")
+    assert resolve({"context": f"{tmp_path}/fencepost.toml"}, {}).key == tmp_path / "tls/admin.key"
+    Path("other.toml").write_text("[client]\n")
+    assert resolve({"context": "other.toml"}, {}).cert == ""
