@@ -53,6 +53,8 @@ class Principal(NamedTuple):
     roles: tuple[str, ...]
     key: str = ""
     """The certificate's serial number, or the token's hash."""
+    via: str = ""
+    """The serial number of the peer that vouches for it. Revoking that revokes this too."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.name}".strip()

@@ -30,7 +30,11 @@ class Audit:
         self._counted: Counter[tuple[Caller, str, str]] = Counter()
 
     def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str) -> None:
-        shown = {name: without_tokens(str(parameters[name])[:_VALUE_CHARACTERS]) for name in _PARAMETERS if parameters.get(name)}
+        shown = {
+            name: without_tokens(str(parameters[name])[:_VALUE_CHARACTERS])
+            for name in _PARAMETERS
+            if parameters.get(name)
+        }
         _line(caller, method, outcome, parameters=shown)
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:

@@ -65,7 +65,7 @@ class Gate(LoopObserver):
         if on_behalf_of is not None:
             if PEER not in principal.roles:
                 raise self._unauthenticated(f"acting for another caller needs the right {PEER!r}")
-            principal = self._certified(on_behalf_of)
+            principal = self._certified(on_behalf_of)._replace(via=principal.key)
         if not token:
             return principal
         name, digest = token_name(token), token_hash(token)
@@ -100,7 +100,7 @@ class Gate(LoopObserver):
     def _has_lapsed(self, principal: Principal) -> bool:
         state = self._cluster.state
         if principal.kind != "token":
-            return principal.key in state.revoked
+            return principal.key in state.revoked or principal.via in state.revoked
         stored = state.tokens.get(principal.name)
         return stored is None or (stored.sha256, stored.roles) != (principal.key, principal.roles)
 
@@ -242,7 +242,7 @@ class Authorized:
         self._gate.require_valid(self._principal)
         if rule is None:
             raise NotFound(f"no method {method!r} in this version")
-        view = None
+        view: Callable[[Any], Any] | None = None
         if missing := rule.missing(self._principal, parameters):
             if method == "status" and parameters.get("probe"):
                 view = _probe_view
