@@ -1,0 +1,187 @@
+"""The feature level: how a new cluster gets it, when it may rise, and what a later one does to a node."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec import structs
+
+from fencepost.jepsen.sim import node as sim_node
+from fencepost.jepsen.sim import transport as sim_transport
+from fencepost.raft.core import level as level_module
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.level import LevelUnsupported
+from fencepost.raft.node.apply.cluster import RaiseLevel, encode_change, level_entry
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.node.apply.plain_log import PlainLog
+from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
+from fencepost.runtime.assembly import Settings
+from fencepost.storage.identity import DataDirectory
+
+from .test_members import add
+from .world import World
+
+LATER = "feature level 3, which needs fencepost 9.9"
+
+
+@pytest.fixture
+def initial_level(monkeypatch):
+    return lambda level: monkeypatch.setattr(
+        sim_node, "Settings", lambda **given: Settings(**{**given, "initial_level": level})
+    )
+
+
+@pytest.fixture
+def announced(monkeypatch):
+    """By node: handshake fields that differ from this version's."""
+    fields = {}
+    for name in ("hello_to_peer", "welcome_to_peer"):
+
+        def altered(local, *others, real=getattr(sim_transport, name)):  # noqa: B008
+            return structs.replace(real(local, *others), **fields.get(local.node_id, {}))
+
+        monkeypatch.setattr(sim_transport, name, altered)
+    return fields
+
+
+def without_n3():
+    world = World()
+    world.voters = ("n1", "n2")
+    return world
+
+
+def levels(world):
+    world.advance(0.5)
+    return {node.levels.level for node in world.up()}
+
+
+@pytest.mark.parametrize(("configured", "make"), [(0, World), (2, without_n3)])
+def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make):
+    initial_level(configured)
+    with make() as world:
+        leader = world.leader()
+        assert leader.applier.cluster.state.level_index == 1
+        assert world.reply(leader, "status")["feature_level"] == 2
+        assert levels(world) == {node.directory.level for node in world.up()} == {2}
+
+
+def test_without_the_setting_a_new_cluster_rises_when_its_last_node_appears(initial_level):
+    initial_level(0)
+    with without_n3() as world:
+        error = world.error(world.leader(), "cert.revoke", serial="1")
+        assert error.code == "LEVEL_TOO_LOW"
+        assert "n3 is not connected" in error.message
+        assert "fencepost cluster upgrade" in error.next_step
+        world.start("n3")
+        assert levels(world) == {2}
+
+
+def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, announced):
+    initial_level(0)
+    announced["n3"] = {"supported_level": 1}
+    with without_n3() as world:
+        leader = world.leader()
+        world.start("n3")
+        assert levels(world) == {1}
+        assert "n3 supports only level 1" in world.error(leader, "cluster.upgrade").message
+        world.crash("n3")
+        del announced["n3"]
+        world.start("n3")
+        world.join("n4")
+        add(world, leader, "n4")
+        leader = world.lead("n4")
+        world.reply(leader, "cluster.upgrade", dry_run=True)
+        assert levels(world) == {1}
+        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": 2}
+        assert levels(world) == {2}
+
+
+@pytest.mark.parametrize("configured", [0, 2])
+def test_a_voter_that_first_starts_in_a_used_cluster_does_not_raise_it(initial_level, configured):
+    initial_level(1)
+    with without_n3() as world:
+        world.active_leader()
+        initial_level(configured)
+        for name in world.voters:
+            world.crash(name)
+            world.start(name)
+        world.start("n3")
+        assert world.lead("n3").name == "n3"
+        assert levels(world) == {1}
+
+
+def test_a_learner_that_is_down_prevents_the_upgrade(initial_level):
+    initial_level(1)
+    with World() as world:
+        leader = world.leader()
+        world.join("n4")
+        add(world, leader, "n4", learner=True)
+        world.settle_log()
+        world.kill("n4")
+        world.advance(0.5)
+        error = world.error(leader, "cluster.upgrade")
+        assert (error.code, error.message.partition(": ")[2]) == ("UPGRADE_REFUSED", "n4 is not connected")
+
+
+def test_an_old_node_cannot_be_added_after_the_raise(announced):
+    announced["n4"] = {"supported_level": 1}
+    with World() as world:
+        leader = world.leader()
+        old = world.join("n4")
+        world.advance(0.2)
+        assert "needs fencepost 0.2.0" in world.error(leader, "member.add", node="n4", address="n4:1").message
+        assert (old.raft.log.last_index, leader.raft.configuration.learners) == (0, ())
+
+
+def test_a_node_stops_when_its_peers_have_a_later_level(announced):
+    announced["n1"] = {"supported_level": 3, "level": 3, "level_needs": "9.9"}
+    with without_n3() as world:
+        node = world.nodes["n2"]
+        world.until(node.loop.failed.done)
+        assert LATER in node.loop.failed.result().message
+        assert (node.raft.current_term, node.directory.known_instances()) == (0, {})
+        assert not world.nodes["n1"].loop.failed.done()
+
+
+def test_a_later_level_in_the_log_or_a_snapshot_changes_nothing():
+    applier = Applier({EntryKind.EMBEDDED: PlainLog()})
+    with pytest.raises(LevelUnsupported, match=LATER):
+        applier.apply([Entry(1, 1, EntryKind.CLUSTER, 0, encode_change(RaiseLevel(3, "9.9")))])
+    for unknown_machines in ([], [(9, [b"?"])]):
+        later = [(4, [b'{"level":3,"needs":"9.9","tokens":7}']), (3, PlainLog().snapshot()), *unknown_machines]
+        with pytest.raises(LevelUnsupported, match=LATER):
+            applier.prepare(encode_snapshot(later))
+    assert (applier.last_applied, applier.cluster.level) == (0, 1)
+
+
+def test_a_directory_of_a_later_level_is_left_untouched(tmp_path, monkeypatch):
+    def open_directory():
+        return DataDirectory.open(tmp_path, cluster_id="c", node_id="n1", voters=["n1"], reserve_bytes=0)
+
+    def files():
+        return {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file() and path.name != "lock"}
+
+    monkeypatch.setitem(level_module.FIRST_VERSIONS, 3, "9.9")
+    directory = open_directory()
+    directory.record_level(3)
+    directory.close()
+    before = files()
+    with pytest.raises(LevelUnsupported, match=LATER):
+        open_directory()
+    assert files() == before
+
+
+def test_machines_appear_at_their_level_and_learn_its_index():
+    raised = []
+
+    class Aware(PlainLog):
+        def level_raised(self, level, index):
+            raised.append((level, index, self.entries))
+
+    applier = Applier({EntryKind.EMBEDDED: Aware()})
+    assert set(applier.digests()) == set(decode_snapshot(applier.capture(), {3: list})) == {3}
+    applier.apply([Entry(index, 1, kind, 0, level_entry(2)) for index, kind in enumerate((3, 4, 3, 4), 1)])
+    assert raised == [(2, 2, 1)]
+    restored = Applier({EntryKind.EMBEDDED: PlainLog()})
+    restored.adopt(restored.prepare(applier.capture()), 4)
+    assert EntryKind.CLUSTER in restored.digests()
+    assert restored.digests() == applier.digests()
