@@ -8,6 +8,7 @@ import os
 import signal
 import sqlite3
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
 from pathlib import Path
 from subprocess import Popen
 from typing import Any
@@ -16,6 +17,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
+from fencepost import ScopeToken
+from fencepost.guards import proxy_headers
 from fencepost.jepsen.cluster.servers import free_port, reachable
 from fencepost.raft.core.errors import (
     ConfigurationError,
@@ -201,6 +204,33 @@ async def test_what_a_higher_token_asks_comes_after_everything_of_lower_ones(pro
     proxy.go()
     assert [(await task).status_code for task in (under_way, claim, new)] == [201, 200, 201]
     assert proxy.api.rows("effects") == ["old", "new"]
+
+
+@pytest.mark.endure
+async def test_each_scope_has_its_own_fence_also_in_a_file_from_before_scopes(proxy: Proxy) -> None:
+    async def post(name, index, scope="é/1", cluster="shop", changed=None, **order):
+        headers = proxy_headers(ScopeToken(cluster, scope, 1, index), name) | (changed or {})
+        return (await proxy.client.post("/credits", headers=headers, json={"cents": 1, **order})).status_code
+
+    proxy.start()
+    await proxy.claim(3)
+    proxy.kill()
+    with closing(sqlite3.connect(proxy.folder / "fence.db")) as connection:
+        connection.execute("DROP TABLE proxy_scopes")
+    proxy.start()
+    held = asyncio.create_task(post("held", 2, "other", do="hold"))
+    await asyncio.to_thread(proxy.held)
+    assert [await post("a", 40), await post("a", 41), await post("b", 41)] == [201] * 3
+    assert not held.done()  # Another scope's lower token delays nobody.
+    proxy.go()
+    assert await held == 201
+    assert await post("c", 40) == await post("c", 40, changed={"X-Fencepost-Scope": "é%2f1".encode()}) == 412
+    assert await post("c", 50, cluster="etcd:1") == 403
+    for mistake in ({"X-Fencepost-Scope": ""}, {"X-Fencepost-Holder": "n1"}):
+        assert await post("c", 50, changed=mistake) == 400
+    assert [(await proxy.post("executor", term)).status_code for term in (2, 3)] == [412, 201]
+    assert sorted(proxy.api.rows("effects")) == ["a", "b", "executor", "held"]
+    assert load_proxy(proxy.write(cluster='"etcd:1"'), {}).cluster == "etcd:1"
 
 
 # -- repeats ------------------------------------------------------------------------------------------

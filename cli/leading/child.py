@@ -1,0 +1,127 @@
+"""Runs a command in its own process group for as long as a lease is held."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ...raft.core.errors import FencepostError, LeaseLost
+from ...runtime.guards.tokens import VARIABLES, token_fields
+from . import watchdog
+from .terminal import child_stopped, move_terminal, offer_terminal
+from .watchdog import POLL_S, now_s, signal_group
+
+if TYPE_CHECKING:
+    from ...transport.client.holder import Leader
+
+GRACE_SHARE = 0.75
+"""The part of the lease's margin between SIGTERM and SIGKILL."""
+
+
+class NotStarted(Exception):
+    """The command cannot be executed. The exit codes are those of a shell."""
+
+    def __init__(self, program: str, error: OSError) -> None:
+        super().__init__(f"cannot execute {program!r}: {error.strerror}")
+        self.exit_code = 127 if isinstance(error, FileNotFoundError) else 126
+
+
+class Child:
+    """One execution of a command."""
+
+    def __init__(self, command: Sequence[str], leader: Leader) -> None:
+        self._command = command
+        self._leader = leader
+        self._grace_s = leader.margin_s * GRACE_SHARE
+        self._deadline = 0.0
+        self.process: subprocess.Popen[bytes] | None = None
+
+    async def run(self) -> int:
+        """The command's exit code. However this ends, the whole group has ended or been sent SIGKILL.
+
+        Raises :class:`NotStarted` or :class:`LeaseLost`.
+        """
+        program = [sys.executable, "-I", "-S", watchdog.__file__, str(self._grace_s)]
+        pipe = subprocess.PIPE
+        with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as dog:  # noqa: ASYNC220 - brief
+            assert dog.stdin and dog.stdout  # noqa: PT018 - for the type checker
+            orders = dog.stdin.fileno()
+            os.set_blocking(orders, False)
+            try:
+                if await asyncio.to_thread(dog.stdout.readline):
+                    await self._leader.ready()
+                    self._extend(orders)
+                    self._start(orders)
+                    while self._is_running() and dog.poll() is None:
+                        self._extend(orders)
+                        await asyncio.sleep(POLL_S)
+            finally:
+                dog.stdin.close()
+                await self._end(dog)
+        if dog.returncode == watchdog.EXPIRED:
+            raise LeaseLost(f"the lease on scope {self._leader.scope!r} was not renewed in time")
+        if dog.returncode or self.process is None:
+            raise FencepostError(f"the command was killed because its watchdog exited with {dog.returncode}")
+        code = self.process.returncode
+        return 128 - code if code < 0 else code
+
+    def _extend(self, orders: int) -> None:
+        now, remaining = now_s(), self._leader.remaining_s  # In this order, a pause makes the deadline earlier.
+        if remaining > 0 and now + remaining > self._deadline + 0.01:
+            self._deadline = now + remaining
+            with contextlib.suppress(BlockingIOError, BrokenPipeError):
+                os.write(orders, b"deadline %f\n" % self._deadline)
+
+    def _start(self, orders: int) -> None:
+        try:
+            self.process = subprocess.Popen(
+                self._command,
+                env=os.environ | dict(zip(VARIABLES, token_fields(self._leader.token), strict=True)),
+                close_fds=False,  # Descriptors from the caller's shell are meant for the command.
+                process_group=0,
+                # The child reports itself before it executes the command, so it never runs unwatched.
+                preexec_fn=lambda: os.write(orders, b"group %d\n" % os.getpid()),
+            )
+        except OSError as error:
+            raise NotStarted(self._command[0], error) from error
+        offer_terminal(self.process.pid)
+
+    def _is_running(self, options: int = os.WUNTRACED) -> bool:
+        """Reaps the whole group: as process 1 of a container, this process inherits its orphans."""
+        if (process := self.process) is None:
+            return False
+        with contextlib.suppress(ChildProcessError):
+            while (found := os.waitpid(-process.pid, os.WNOHANG | options))[0]:
+                pid, status = found
+                if os.WIFSTOPPED(status):
+                    child_stopped(process.pid, os.WSTOPSIG(status))
+                    break
+                if pid == process.pid:
+                    process.returncode = os.waitstatus_to_exitcode(status)
+        return process.poll() is None
+
+    async def _end(self, dog: subprocess.Popen[bytes]) -> None:
+        """Wait for the watchdog to end the group, and do so here if it fails."""
+        limit = min(now_s(), self._deadline) + self._grace_s
+        cancelled = None
+        while dog.poll() is None or self._is_running(0):
+            self._is_running(0)
+            if self.process and (dog.returncode is not None or now_s() > limit):
+                signal_group(self.process.pid, signal.SIGKILL)
+            dog.send_signal(signal.SIGCONT)
+            try:
+                await asyncio.sleep(0.01)
+            except asyncio.CancelledError as error:  # The lease must not be released while the group runs.
+                cancelled = error
+        if self.process:
+            if dog.returncode not in (0, watchdog.EXPIRED):
+                signal_group(self.process.pid, signal.SIGKILL)
+            move_terminal(self.process.pid, os.getpgrp())
+        if cancelled:
+            raise cancelled

@@ -1,0 +1,175 @@
+"""``lead``, ``lock`` and ``scope`` as processes, against a real node."""
+
+import asyncio
+import contextlib
+import json
+import os
+import select
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from fencepost.jepsen.cluster.local import LocalCluster
+
+from ..waiting import eventually
+from .running import PROGRAM, environment, run, run_json, start
+from .test_main import examples_of
+
+pytestmark = [pytest.mark.endure, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+
+FOREVER = "tail -f /dev/null"
+# A shell that dies at SIGTERM, and its child that reports the signal and continues.
+STUBBORN = f"""sh -c 'trap "echo TERM" TERM; echo $$ $FENCEPOST_FENCING_TOKEN; while :; do {FOREVER} & wait; done'; :"""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    cluster = LocalCluster(tmp_path_factory.mktemp("leading"), nodes=["n1"])
+    with asyncio.Runner() as runner:
+        try:
+            cluster.start("n1")
+            runner.run(cluster.ready())
+            yield cluster
+        finally:
+            runner.run(cluster.__aexit__(None, None, None))
+
+
+@pytest.fixture(autouse=True)
+def launch(node, monkeypatch):
+    """Starts ``fencepost ARGUMENTS -- sh -c SCRIPT`` in the cluster's folder."""
+    monkeypatch.chdir(node.folder)
+    with contextlib.ExitStack() as stack:
+
+        def launch(arguments, script=""):
+            process = stack.enter_context(start(*arguments.split(), *(("--", "sh", "-c", script) if script else ())))
+            stack.callback(process.kill)
+            return process
+
+        yield launch
+
+
+def read_until(descriptor, end):
+    seen = b""
+    while not seen.endswith(end.encode()):
+        byte = select.select([descriptor], [], [], 60)[0] and os.read(descriptor, 1)
+        assert byte, f"no {end!r} after {seen!r}"
+        seen += byte
+    return seen.decode()
+
+
+def words(process):
+    return read_until(process.stdout.fileno(), "\n").split()
+
+
+def until_gone(pid):
+    def gone():
+        with contextlib.suppress(OSError):
+            return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+        return True
+
+    eventually(gone, within_s=30, what="the process ends")
+
+
+def scope(name):
+    return run_json("scope", "show", name)[1]
+
+
+def test_lock_passes_streams_token_and_exit_code_and_ends_what_is_left(launch, node):
+    show = "from fencepost.guards import *; t = environment_token(); print(t.cluster, t.scope, t)"
+    process = launch("lock a/é", f"{FOREVER} & {sys.executable} -c '{show}'; cat; exit 42")
+    assert words(process) == [node.cluster_id, "a/é", scope("a/é")["token"]]
+    assert process.communicate(b"input", 60) == (b"input", b"")
+    assert (process.returncode, scope("a/é")["state"]) == (42, "free")
+
+
+def test_mistakes_leave_the_scope_free(node):
+    (node.folder / "garbage").touch(0o755)
+    for arguments, code in {
+        "lock b -- no-such-program": 127, "lead b -- ./n1.toml": 126, "lead b -- ./garbage": 126, "lock b": 2,
+        "lock b grep -q x": 2, "lock -- true": 2, "lock -- echo true": 2, "lock b --ttl 1ms -- true": 2,
+        "scope resign b": 6,
+    }.items():  # fmt: skip
+        assert run(*arguments.split()).exit_code == code, arguments
+    assert scope("b")["state"] == "free"
+
+
+def test_signals_end_a_waiter_and_are_forwarded_by_a_holder_that_keeps_its_lease(launch):
+    holder = launch(
+        "lead c", "trap 'echo HUP' HUP; trap 'echo TERM' TERM; echo up; until read x; do :; done; kill -9 $$"
+    )
+    assert words(holder) == ["up"]
+    waiter = launch("lead c", "echo never")
+    eventually(lambda: scope("c")["waiters"], within_s=60, what="a waiter")
+    waiter.terminate()
+    assert (waiter.wait(60), waiter.stdout.read(), scope("c")["waiters"]) == (143, b"", 0)
+    for name in ("HUP", "TERM"):
+        holder.send_signal(signal.Signals[f"SIG{name}"])
+        assert words(holder) == [name]
+    for option in ("--no-wait", "--timeout=200ms"):
+        assert run("lock", "c", option, "--", "true").exit_code == 4
+    holder.communicate(b"\n", 60)
+    assert holder.returncode == 137
+
+
+def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended(launch):
+    holder = launch("lock d --ttl 5s", STUBBORN)
+    pid, token = words(holder)
+    watcher = launch("scope watch d -o jsonl")
+    assert json.loads("".join(words(watcher)))["token"] == token
+    successor = launch("lock d", f"grep -s '^State:.S' /proc/{pid}/status; echo $FENCEPOST_FENCING_TOKEN; cat")
+    eventually(lambda: scope("d")["waiters"], within_s=60, what="a waiter")
+    assert run("scope", "resign", "d").exit_code == 0
+    assert words(successor) == [json.loads("".join(words(watcher)))["token"]] != [token]
+    assert (words(holder), holder.wait(60)) == (["TERM"], 5)
+
+
+def test_the_command_ends_if_the_wrapper_is_stopped_or_killed(launch):
+    wrapper, indexes = launch("lead e --ttl 3s", STUBBORN), []
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        pid, token = words(wrapper)
+        indexes.append(int(token.split(".")[1]))
+        wrapper.send_signal(number)
+        assert words(wrapper) == ["TERM"]
+        until_gone(pid)
+        wrapper.send_signal(signal.SIGCONT)
+    assert indexes[0] < indexes[1]
+
+
+def test_the_command_ends_if_the_watchdog_is_killed(launch):
+    wrapper = launch("lock f", STUBBORN)
+    pid, _ = words(wrapper)
+    watchdog = subprocess.check_output(["pgrep", "-P", str(wrapper.pid), "-f", "watchdog.py"])
+    os.kill(int(watchdog), signal.SIGKILL)
+    until_gone(pid)
+    assert wrapper.wait(60) == 1
+
+
+@pytest.mark.parametrize("pipe", ["", "| cat"])
+def test_a_command_reads_the_terminal_and_obeys_job_control(pipe):
+    lock = shlex.join([*PROGRAM, "lock", "g", "--ttl=60s", "--", "sed", "-u", "s/^/got /"])
+    script = f"set -mo pipefail; trap : INT; {lock} {pipe}; echo suspended; fg; echo status $?"
+    terminal, child = os.openpty()
+    with subprocess.Popen(["bash", "-c", script], preexec_fn=lambda: os.login_tty(child), env=environment()):
+        os.close(child)
+        try:
+            for typed, shown in (("a\n", "got a"), ("\x1a", "suspended"), ("b\n", "got b"), ("\x03", "status 130")):
+                os.write(terminal, typed.encode())
+                read_until(terminal, shown)
+        finally:
+            os.close(terminal)
+
+
+def test_the_examples_in_the_help_work(launch, node):
+    for name in ("scheduler", "worker", "migrate", "report"):
+        (node.folder / name).symlink_to("/bin/true")
+    for path in ("lead", "lock", "scope", "scope list", "scope show", "scope watch", "scope script", "scope resign"):
+        if path == "scope":
+            words(launch("lock scheduler --holder me", "echo; cat"))
+            assert [each["holder"] for each in run_json("scope", "list", "--prefix=sch")[1]["items"]] == ["me"]
+        first, second = (each.removeprefix("fencepost ") for each in examples_of(path.split()))
+        for example in (first, second):
+            assert words(launch(example)) if "watch" in path else run(*example.split()).exit_code == 0, example
