@@ -307,6 +307,8 @@ def error_renderer(arguments: Sequence[str]) -> Renderer:
     """A renderer that works even if the settings are invalid."""
     chosen = {"output": os.environ.get("FENCEPOST_OUTPUT", ""), "color": os.environ.get("FENCEPOST_COLOR", "")}
     for at, argument in enumerate(arguments):
+        if argument == "--":
+            break
         following = arguments[at + 1] if at + 1 < len(arguments) else ""
         name, equals, value = argument.partition("=")
         if argument in ("-o", "--output"):
@@ -401,6 +403,10 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would h
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
+def typed_arguments() -> list[str]:
+    return list(click.get_current_context().meta[_ARGUMENTS])
+
+
 def at_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty()
 
@@ -411,7 +417,7 @@ def confirm(action: str, *, cluster_id: str = "") -> None:
     Raises Abort on "no", and UsageProblem without a terminal. Call it outside :func:`run_async`, whose signal
     handlers cannot interrupt a prompt.
     """
-    typed = click.get_current_context().meta[_ARGUMENTS]
+    typed = typed_arguments()
     if not at_terminal():
         end = typed.index("--") if "--" in typed else len(typed)
         again = shlex.join(["fencepost", *typed[:end], "--yes", *typed[end:]])

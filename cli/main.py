@@ -115,6 +115,19 @@ source = FencepostGroup(
     lazy={"init": ".commands.source:init"},
 )
 
+scope = FencepostGroup(
+    "scope",
+    help="Inspect scopes and their holders.",
+    examples=("fencepost scope list", "fencepost scope show scheduler"),
+    lazy={
+        "list": ".commands.scope:list_scopes",
+        "show": ".commands.scope:show",
+        "watch": ".commands.scope:watch",
+        "resign": ".commands.scope:resign",
+        "script": ".commands.scope:script",
+    },
+)
+
 check = FencepostGroup(
     "check",
     help="Health checks: exit code 0 or 8.",
@@ -191,6 +204,9 @@ debug = FencepostGroup(
         "command": command,
         "resource": resource,
         "source": source,
+        "lead": ".commands.lead:lead",
+        "lock": ".commands.lead:lock",
+        "scope": scope,
         "log": log,
         "snapshot": snapshot,
         "proxy": ".commands.proxy:proxy",

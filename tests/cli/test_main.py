@@ -60,6 +60,7 @@ SPECIFIED = {
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
     "debug storage-workload", "debug storage-recover",
     "explain", "completion", "resource release",
+    "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
 
 
@@ -108,7 +109,12 @@ SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
 
 
 @pytest.mark.parametrize(
-    "path", [each._replace(marks=[pytest.mark.endure]) if each.id in SIMULATING else each for each in COMMANDS]
+    "path",
+    [
+        each._replace(marks=[pytest.mark.endure]) if each.id in SIMULATING else each
+        for each in COMMANDS
+        if each.id.split()[0] not in ("lead", "lock", "scope")  # test_leading.py executes these on a real node.
+    ],
 )
 def test_help_opens_with_two_examples_that_work(
     path: tuple[str, ...], scratch: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
