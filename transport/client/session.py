@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from ...raft.coordination.protocol import BATCH_MAX, WAIT_S, Standing
 from ...raft.coordination.timetable import Timetable
-from ...raft.core.errors import Busy, FencepostError, NoLeader, Outcome
+from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, Outcome
 from ...raft.logs import get_logger
 from ...raft.ports import Randomness
 from ..alarm import Alarm
@@ -28,6 +28,8 @@ ATTEMPT_S = 3.0
 """An unanswered call is repeated after this long, and sooner for the keep-alive of a short lease."""
 RELEASE_NS = 3_000_000_000
 """How long a release is retried. After that the lease is left to expire."""
+WITHDRAW_S = 0.5
+"""How long a contender that gives up waits for that release, since its process may be about to exit."""
 CHECK_NS = 250_000_000
 """The longest sleep while there are leases. The event loop's timers do not count a suspend of the host."""
 STEP_NS = 5_000_000
@@ -83,11 +85,11 @@ class Session:
     async def release(self, claim: Claim) -> None:
         """Takes at most ``RELEASE_NS``, and continues in the background if it is cancelled."""
         self._lose(claim, "it was released")
-        if not self.closed:
-            self._enqueue(self._revokes, claim)
-            self._schedule(claim, self.now_ns() + RELEASE_NS)
-            if claim.token or self.failure is None:
-                await claim.changed()
+        if self.closed or (claim.refusal is not None and not claim.queued):
+            return
+        self._enqueue(self._revokes, claim)
+        self._schedule(claim, self.now_ns() + RELEASE_NS)
+        await (claim.changed() if claim.token else asyncio.wait([claim.changed()], timeout=WITHDRAW_S))
 
     def close(self) -> list[asyncio.Task[None]]:
         """Lose all leases. They are not released, because their holders may still be working."""
@@ -127,7 +129,8 @@ class Session:
                     await lane.send(list(islice(lane.due, BATCH_MAX)))
                 except FencepostError as error:
                     if self.failure is None:
-                        _LOG.info("lease call failed, retrying", code=error.code, reason=error.message)
+                        log = _LOG.warning if isinstance(error, NoEndpoint) else _LOG.info
+                        log("lease call failed, retrying", code=error.code, reason=error.message)
                     self.failure = error
                     await asyncio.sleep(backoff.next_s())
                 else:
