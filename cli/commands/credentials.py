@@ -49,7 +49,7 @@ def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
 def list_tokens(session: Session) -> None:
     body = ask_upgraded_leader(session, "token.list")
     columns = ("name", Column("roles", lambda row: " ".join(row["roles"])), "created=created_ns", "by=created_by")
-    footer = [f"revoked certificate {each['serial'].upper()}" for each in body["revoked_certificates"]]
+    footer = [f"revoked certificate {each['serial']}" for each in body["revoked_certificates"]]
     session.render.show("TokenList", body, columns, rows="tokens", footer=footer)
 
 
@@ -76,10 +76,16 @@ def revoke_certificate(session: Session, certificate: str) -> None:
     if os.path.isfile(certificate):
         from ...runtime.authority import describe  # Needs an extra, which a serial number does not.
 
-        certificate = describe(Path(certificate))["serial"]
+        described = describe(Path(certificate))
+        if not described["roles"]:
+            raise CommandInvalid(
+                f"{certificate} is not a node's or client's certificate",
+                next_step="to replace an authority:  fencepost cert renew ca",
+            )
+        certificate = described["serial"]
     try:
         serial = parse_serial(certificate)
     except CommandInvalid as error:
         raise CommandInvalid("give a certificate's file or serial number", next_step=error.next_step) from None
     body = ask_upgraded_leader(session, "cert.revoke", serial=serial)
-    session.render.show_text("CertificateRevocation", body, [f"revoked certificate {serial.upper()}"])
+    session.render.show_text("CertificateRevocation", body, [f"revoked certificate {serial}"])

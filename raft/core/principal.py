@@ -93,11 +93,12 @@ def parse_roles(roles: Iterable[str]) -> tuple[str, ...]:
 
 
 def parse_serial(serial: str) -> str:
-    """A serial number in lower case, without colons or leading zeros. Raises :class:`CommandInvalid`."""
+    """A serial number as OpenSSL prints it. Raises :class:`CommandInvalid`."""
     digits = serial.replace(":", "").lower()
     if not re.fullmatch(r"[0-9a-f]{1,64}", digits):
         raise CommandInvalid("a serial number is hexadecimal", next_step="fencepost cert show FILE")
-    return f"{int(digits, 16):x}"
+    digits = f"{int(digits, 16):X}"
+    return "0" * (len(digits) % 2) + digits
 
 
 def make_token(name: str, entropy: bytes) -> str:

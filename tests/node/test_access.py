@@ -180,7 +180,7 @@ def test_changes_and_denials_are_audited_and_reads_are_not(world):
     world.advance(0.2)
     lines = world.logged("audit")
     assert {(each["principal"], each["serial"], each["remote"]) for each in lines} == {
-        ("certificate ann", "a", "127.0.0.1")
+        ("certificate ann", "0A", "127.0.0.1")
     }
     assert [
         (each["method"], each["outcome"], each.get("parameters") or each.get("ids") or each["count"]) for each in lines
