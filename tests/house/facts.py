@@ -53,11 +53,17 @@ EXIT_CODES = {
 KINDS: dict[str, tuple[str, str]] = {
     "Status": (
         "`status`",
+        "`feature_level`, `supported_level`, "
         "`leader` (null, or node, term, confirmed, agree, voters), `nodes`, `members` (voters, outgoing, learners, "
         "joint), `last_election`, `outbox` (null, or operations, forgotten, retention_ns, retention_count, "
         "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`",
     ),
     "SourceInit": ("`source init`", "`source`, `executed`, `sql`"),
+    "ClusterUpgrade": ("`cluster upgrade`", "previous_level, feature_level, dry_run"),
+    "Token": ("`token create`", "name, roles, token"),
+    "TokenList": ("`token list`", "`tokens` (name, roles, created_ns, created_by), `revoked_certificates`"),
+    "TokenRevocation": ("`token revoke`", "name"),
+    "CertificateRevocation": ("`cert revoke`", "serial"),
     "Submission": ("`submit`", "id, resource, effect, lane, wait, state, replayed, index, term, result, error"),
     "BulkSummary": (
         "`submit --bulk`",
@@ -260,6 +266,10 @@ LIMITS = {
         ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Unfinished commands per resource", "Rows wait"),
         ("runtime.sources.window:COMMAND_BYTES", "Payload that counts as one more command", ""),
         ("runtime.sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
+    ],
+    "Access": [
+        ("raft.node.apply.cluster:TOKENS_MAX", "Tokens", "WRONG_STATE"),
+        ("raft.core.principal:ROLES_MAX", "Roles per credential", "COMMAND_INVALID"),
     ],
     "Embedded nodes": [
         ("runtime.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),

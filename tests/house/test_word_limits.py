@@ -24,6 +24,7 @@ WORDS_MAX = {
     "docs/tuning.md": 1_000,
     "docs/monitoring.md": 1_500,
     "docs/backup.md": 1_500,
+    "docs/security.md": 550,
     "docs/upgrade.md": 300,
     "docs/troubleshooting.md": 600,
     "docs/performance.md": 1_000,
