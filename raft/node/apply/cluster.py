@@ -63,6 +63,17 @@ encode_change = msgspec.json.Encoder().encode
 _decode_change = msgspec.json.Decoder(ClusterChange).decode
 
 
+def decode_change(entry: Entry) -> ClusterChange:
+    try:
+        change: ClusterChange = _decode_change(entry.data)
+    except msgspec.DecodeError as error:
+        raise UnknownEntry(
+            f"entry {entry.index} is a cluster change that this version cannot read: {error}",
+            next_step="install the version that wrote it",
+        ) from error
+    return change
+
+
 def level_entry(level: int) -> bytes:
     return encode_change(RaiseLevel(level, FIRST_VERSIONS[level]))
 
@@ -84,13 +95,7 @@ class ClusterMachine:
 
     def apply(self, entry: Entry) -> bool:
         """Returns False for a token that cannot be created (name taken, too many) or revoked (no such name)."""
-        try:
-            change = _decode_change(entry.data)
-        except msgspec.DecodeError as error:
-            raise UnknownEntry(
-                f"entry {entry.index} is a cluster change that this version cannot read: {error}",
-                next_step="install the version that wrote it",
-            ) from error
+        change = decode_change(entry)
         state = self.state
         self.changes += 1
         match change:
