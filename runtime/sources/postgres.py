@@ -114,12 +114,28 @@ _SURVEY = f"""SELECT count(*), greatest(extract(epoch FROM clock_timestamp() - m
 
 class _Connection(PostgresConnection):
     async def _make_tables(self, connection: Any) -> None:
-        """A source has no ledger."""
+        """A source has no ledger. A direct connection keeps its settings, for :meth:`fetchrow`."""
+        if self._direct:
+            with self._opening():
+                settings = self._local_settings(connection, default_transaction_isolation="'read committed'")
+                await connection.execute(settings.replace("SET LOCAL", "SET"))
+
+    async def fetchrow(self, sql: str, *parameters: Any) -> Any:
+        """Execute a query in one round trip if possible."""
+        session = await self.open()
+        if session.direct:
+            try:
+                return await session.fetchrow(sql, *parameters)
+            except Exception as error:
+                self.drop()
+                raise self.unavailable(error, "fails") from error
+        async with self.transaction() as session:
+            return await session.fetchrow(sql, *parameters)
 
     def _local_settings(self, connection: Any, **overrides: str) -> str:
         # A queue's statistics are always out of date, so the planner is left no choice.
         plans = dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_sort", "jit"), "off")
-        return super()._local_settings(connection, **plans, plan_cache_mode="force_generic_plan")
+        return super()._local_settings(connection, **plans, **overrides, plan_cache_mode="force_generic_plan")
 
 
 class PostgresTable:
@@ -159,13 +175,12 @@ class PostgresTable:
 
     async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
         self._notified.clear()
-        async with self._connection.transaction() as session:
-            self._snapshot, self._fingerprint, owner, more, found = await session.fetchrow(
-                _READ, paused, self._snapshot, self._fingerprint, self._next_id
-            )
-            if found and self._had_rows and self._idle is session:
-                self._idle = None
-                await session.execute(f"SELECT pg_advisory_unlock({_IDLE_LOCK})")
+        self._snapshot, self._fingerprint, owner, more, found = await self._connection.fetchrow(
+            _READ, paused, self._snapshot, self._fingerprint, self._next_id
+        )
+        if found and self._had_rows and self._idle is not None:
+            self._idle = None
+            await self._connection.fetchrow("SELECT pg_advisory_unlock_all()")
         self._owner.check(owner)
         rows = sorted(map(Row._make, found or ()))
         self._had_rows = bool(rows)

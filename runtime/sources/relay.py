@@ -28,7 +28,7 @@ _LOG = get_logger("fencepost.sources")
 RETRY_S = 0.5
 SURVEY_S = 1.0
 UNDELETED_MAX = 100_000
-_GATHER_S = 0.005
+_GATHER_PER_ROW_S, _GATHER_MAX_S = 0.003, 0.03
 
 
 @dataclass
@@ -95,8 +95,6 @@ class Relay:
                 self._rewind()
             elif not found:
                 await self._table.wait(empty_reads)
-            elif found > 1 and not more:
-                await asyncio.sleep(_GATHER_S)  # Fewer, larger batches leave the database more time for its writers.
 
     async def step(self) -> tuple[int, bool]:
         """Relay one batch. Returns its size, and whether more rows may be ready."""
@@ -110,6 +108,9 @@ class Relay:
         for row, index in outcome.committed:
             self._window.add(row, index)
             self._undeleted.add(row[:2])
+        if not more:
+            # The effects go before the delete, and the next batch grows, which leaves the writers more of the database.
+            await asyncio.sleep(min(len(rows) * _GATHER_PER_ROW_S, _GATHER_MAX_S))
         done = [row for row in rows if row[:2] in self._undeleted]
         settled = await self._table.settle(done, outcome.refused)
         self._undeleted -= {row[:2] for row in done if row.id in settled}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 from .table import Row, scope
@@ -21,22 +21,27 @@ class Window:
         self._unfinished = unfinished
         self._commands: defaultdict[str, dict[int, tuple[str, int]]] = defaultdict(dict)
         """Scope and weight, by resource and log index. Finished commands are removed only when a limit is reached."""
-        self._load: Counter[str] = Counter()
+        self._load: dict[str, int] = {}
         self._full: set[str] = set()
         self._checked_at = 0.0
         self.paused: set[str] = set()
         """Resources and lanes whose rows must stay in the table."""
 
     def add(self, row: Row, index: int) -> None:
-        lane = scope(row.resource, row.lane) if row.lane else ""
-        self._add(row.resource, index, lane, 1 + len(row.payload or "") // COMMAND_BYTES)
+        commands = self._commands[row.resource]
+        if index not in commands:
+            lane = scope(row.resource, row.lane) if row.lane else ""
+            commands[index] = lane, 1 + len(row.payload or "") // COMMAND_BYTES
+            self._count(row.resource, *commands[index])
 
-    def _add(self, resource: str, index: int, lane: str, weight: int) -> None:
-        self._commands[resource][index] = lane, weight
+    def _count(self, resource: str, lane: str, weight: int) -> None:
         for key, limit in ((resource, RESOURCE_COMMANDS_MAX), (lane, LANE_COMMANDS_MAX)):
-            self._load[key] += weight
-            if key and self._load[key] >= (limit // 2 if key in self.paused else limit):
+            if load := self._load.pop(key, 0) + weight:
+                self._load[key] = load
+            if key and load >= (limit // 2 if key in self.paused else limit):
                 self._full.add(key)
+            else:
+                self._full.discard(key)
 
     async def adjust(self) -> bool:
         """Pause what is full, and resume what is half empty. Returns whether anything was resumed."""
@@ -51,10 +56,10 @@ class Window:
         return bool(resumed)
 
     async def _recount(self) -> None:
-        before, self._commands = self._commands, defaultdict(dict)
-        self._load.clear()
-        self._full.clear()
-        for resource, commands in before.items():
-            for index in await self._unfinished(resource, list(commands)):
-                self._add(resource, index, *commands[index])
+        for resource, commands in self._commands.items():
+            unfinished = await self._unfinished(resource, list(commands))
+            if len(unfinished) < len(commands):
+                for index in commands.keys() - unfinished:
+                    lane, weight = commands.pop(index)
+                    self._count(resource, lane, -weight)
         self._checked_at = time.monotonic()

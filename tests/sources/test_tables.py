@@ -1,0 +1,157 @@
+"""Both implementations of the outbox table, without a relay."""
+
+import asyncio
+import sqlite3
+from contextlib import closing, suppress
+
+import pytest
+
+from fencepost.raft.core.errors import StaleLeader, WrongCluster
+from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, scope
+
+from .support import only_postgres, only_sqlite
+
+
+@pytest.fixture
+async def table(shop):
+    async with shop.table(poll_ns=3600 * 10**9) as table:
+        await table.claim(Owner("c", 1, 1), ())
+        yield table
+
+
+async def payloads(table, *paused):
+    return [int(row.payload) for row in (await table.read(paused))[0]]
+
+
+async def test_batches_are_limited_by_rows_and_bytes(shop, table):
+    shop.fill(BATCH_ROWS + 1)
+    assert await payloads(table) == list(range(1, BATCH_ROWS + 1))
+    assert await payloads(table) == [BATCH_ROWS + 1]
+    for size in (BATCH_BYTES // 2, BATCH_BYTES // 2, TEXT_BYTES_MAX):
+        shop.insert("1" + " " * size)
+    rows, more = await table.read(())
+    assert (len(rows), more) == (2, True)
+    assert [row.payload for row in (await table.read(()))[0]] == [None]
+
+
+@pytest.mark.parametrize(
+    ("repair", "expected"),
+    [
+        ("UPDATE fencepost_outbox SET error = NULL", [1, 2, 4]),
+        ("UPDATE fencepost_outbox SET lane = 'z'", [2, 4]),
+        ("DELETE FROM fencepost_outbox", [2, 4]),
+    ],
+)
+async def test_a_new_row_does_not_overtake_a_repaired_lane(shop, table, repair, expected):
+    shop.insert(1)
+    [bad], _ = await table.read(())
+    await table.settle([], [(bad, "bad")])
+    shop.insert(2)
+    shop.insert(3, lane="b")
+    [other], _ = await table.read(())
+    await table.settle([other], [])
+    shop.execute(f"{repair} WHERE error IS NOT NULL")
+    shop.insert(4)
+    assert await payloads(table) == expected
+
+
+async def test_paused_lanes_and_resources_are_skipped_until_a_rewind(shop, table):
+    shop.insert(1)
+    shop.insert(2, resource="mail")
+    shop.insert(3, lane="b")
+    assert await payloads(table, "mail", scope("cards", "a")) == [3]
+    table.rewind()
+    assert await payloads(table) == [1, 2, 3]
+
+
+async def test_a_late_delete_or_error_spares_edited_rows_and_reused_ids(shop, table):
+    shop.fill(2)
+    rows, _ = await table.read(())
+    shop.execute("UPDATE fencepost_outbox SET payload = '7' WHERE id = 1")
+    shop.execute("DELETE FROM fencepost_outbox WHERE id = 2")
+    shop.execute("ALTER TABLE fencepost_outbox ALTER id RESTART 2" if shop.url else "DELETE FROM sqlite_sequence")
+    shop.insert(2)
+    assert await table.settle(rows, []) == await table.settle([], [(row, "bad") for row in rows]) == set()
+    assert shop.execute("SELECT id, error FROM fencepost_outbox ORDER BY id").fetchall() == [(1, None), (2, None)]
+
+
+async def test_deposed_leaders_and_other_clusters_are_fenced(shop, table):
+    shop.fill(2)
+    (first, second), _ = await table.read(())
+    async with shop.table() as other:
+        with pytest.raises(WrongCluster):
+            await other.claim(Owner("other", 9, 9), ())
+        await other.claim(Owner("c", 1, 2), ())
+        with suppress(StaleLeader):
+            await table.settle([first], [(second, "bad")])
+        assert shop.errors() == [None, None]
+        for late in (table.read(()), table.claim(Owner("c", 1, 1), ())):
+            with pytest.raises(StaleLeader):
+                await late
+        shop.execute("DELETE FROM fencepost_source")
+        await other.claim(Owner("other", 1, 1), ())
+
+
+@only_sqlite
+async def test_rows_are_found_after_a_restore_into_the_open_file(shop, table):
+    with closing(sqlite3.connect(":memory:")) as backup:
+        shop.connection.backup(backup)
+        shop.insert(1)
+        assert await payloads(table) == [1]
+        backup.backup(shop.connection)
+    shop.insert(2)
+    shop.insert(3)
+    assert await payloads(table) == [2, 3]
+
+
+@only_postgres
+async def test_a_row_that_commits_late_precedes_its_successors(shop, table):
+    slow = shop.connect()
+    with slow.transaction():
+        with slow.transaction():
+            shop.insert(1, on=slow)
+        shop.insert(2)
+        [row], _ = await table.read(())
+        await table.settle([row], [])
+        assert await payloads(table) == []
+        shop.insert(3, on=slow)
+    shop.insert(4)
+    assert await payloads(table) == [1, 3, 4]
+
+
+@only_postgres
+async def test_reads_do_not_scan_a_blocked_backlog_again(shop, table):
+    shop.execute("ANALYZE fencepost_outbox")
+    shop.insert(0, error="bad")
+    shop.fill(5000)
+    assert await payloads(table) == []
+    session = await table._connection.open()
+
+    async def fetched():
+        await session.execute("SELECT pg_stat_force_next_flush()")
+        sql = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'fencepost_outbox'"
+        return await session.fetchval(sql)
+
+    before = await fetched()
+    for number in range(10):
+        shop.insert(number, lane=str(number))
+        [row], _ = await table.read(())
+        await (table.settle([row], []) if number % 2 else table.settle([], [(row, "bad")]))
+    assert 0 < await fetched() - before < 1000
+
+
+@only_postgres
+async def test_writers_notify_only_an_idle_relay(shop, table):
+    notifications = []
+    shop.connection.add_notify_handler(notifications.append)
+    shop.execute("LISTEN fencepost_outbox")
+    shop.insert(1)
+    assert not notifications
+    async with asyncio.timeout(30):  # The next poll is in an hour.
+        await table.wait(100)
+        await table.read(())
+        shop.insert(2)
+        await table.wait(100)
+    await table.read(())
+    shop.insert(3)
+    assert len(notifications) == 1
