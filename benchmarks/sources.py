@@ -1,0 +1,207 @@
+"""Sources and direct submission beside pgqueuer and DBOS, on one PostgreSQL server with durable commits.
+
+    python -m benchmarks.sources [relay] [direct] [notify] [backlog] [--rounds 3] [--seconds 2] [--rows 1000000]
+
+relay    64 writers each commit an order and its job in one transaction; and the latency of one when idle
+direct   64 callers enqueue jobs, each waiting until its job is durable
+notify   the writers' commit rate with no trigger, with the trigger as installed, and if every commit notified
+backlog  a node's memory while rows wait for a stalled resource, and the latency of other rows meanwhile
+
+The job is one row into PostgreSQL. A rate runs from the first call until the last job's row is visible, and every
+run checks that each job has exactly one row. Latency runs from sending COMMIT to the job's INSERT.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import os
+import tempfile
+import time
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import asyncpg
+import uvloop
+
+from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.servers import PostgresServer
+from fencepost.raft.outbox.codec import Command
+from fencepost.raft.ports import Wait
+from fencepost.runtime.sources.postgres import SCHEMA
+
+from .job_queues import dbos, pgqueuer
+from .rounds import alternate, machine
+
+CALLERS = 64
+TABLES = """DROP SCHEMA IF EXISTS public, fencepost, dbos CASCADE; CREATE SCHEMA public;
+    CREATE TABLE orders(number bigint);
+    CREATE TABLE effects(number bigint, at timestamptz DEFAULT clock_timestamp());"""
+RESOURCE = """
+[resources.{name}]
+kind = "postgres"
+url = "{url}"
+effects.job.sql = "INSERT INTO {name}(number) VALUES (:number)"
+"""
+SOURCE = '[sources.shop]\nkind = "postgres"\nurl = "{url}"\n'
+
+
+@asynccontextmanager
+async def cluster(url, more=""):
+    with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
+        async with LocalCluster(Path(folder), definitions=RESOURCE.format(name="effects", url=url) + more) as nodes:
+            nodes.start()
+            await nodes.ready()
+            yield nodes
+
+
+async def insert(connection, number):
+    sql = "INSERT INTO fencepost_outbox(resource, effect, payload) VALUES ('effects', 'job', $1)"
+    await connection.execute(sql, f'{{"number":{number}}}')
+
+
+def with_order(enqueue):
+    """Wrap ``enqueue`` in a transaction that returns the time of its COMMIT."""
+
+    async def transact(connection, number):
+        async with connection.transaction():
+            await connection.execute("INSERT INTO orders VALUES ($1)", number)
+            await enqueue(connection, number)
+            return time.time()
+
+    return transact
+
+
+class Bench:
+    def __init__(self, url, connections, arguments):
+        self.url, self.connections, self.arguments = url, connections, arguments
+        self.database = connections[0]
+
+    async def load(self, call, seconds):
+        numbers, end = itertools.count(), time.monotonic() + seconds
+
+        async def caller(connection):
+            while time.monotonic() < end:
+                await call(connection, next(numbers))
+
+        await asyncio.gather(*map(caller, self.connections))
+        return next(numbers)
+
+    async def executed(self, count):
+        async def look():
+            return await self.database.fetchval("SELECT count(*) FROM effects") >= count
+
+        await until(look, within_s=300, what=f"{count} jobs")
+        ended = time.monotonic()
+        rows = await self.database.fetch("SELECT number, at FROM effects ORDER BY number")
+        if [number for number, _ in rows] != list(range(count)):
+            raise SystemExit(f"{count} jobs left {len(rows)} rows, or the wrong ones")
+        await self.database.execute("TRUNCATE effects")
+        return ended, [at.timestamp() for _, at in rows]
+
+    async def rate(self, call):
+        await self.executed(await self.load(call, self.arguments.seconds / 10))  # Warm-up.
+        started = time.monotonic()
+        count = await self.load(call, self.arguments.seconds)
+        return count / ((await self.executed(count))[0] - started)
+
+    async def idle_ms(self, call):
+        sent = []
+        for number in range(max(3, int(self.arguments.seconds * 15))):
+            await asyncio.sleep(0.06)
+            sent.append(await call(self.database, number))
+        _, times = await self.executed(len(sent))
+        return median(after - before for before, after in zip(sent, times, strict=True)) * 1e3
+
+    async def compare(self, title, measure, calls):
+        results = await alternate({name: partial(measure, call) for name, call in calls.items()}, self.arguments.rounds)
+        first = next(iter(results))
+        print(title)
+        for name, figures in results.items():
+            spread, ratio = f"{min(figures):,.1f} to {max(figures):,.1f}", median(figures) / median(results[first])
+            print(f"  {name:<14}{median(figures):>10,.1f}  {ratio:5.2f} x {first}  ({spread})", flush=True)
+
+    async def relay(self):
+        async with pgqueuer(self.url, self.connections) as enqueue, cluster(self.url, SOURCE.format(url=self.url)):
+            calls = {"pgqueuer": with_order(enqueue), "fencepost": with_order(insert)}
+            await self.compare(f"commit to effect, {CALLERS} writers, jobs/s", self.rate, calls)
+            await self.compare("commit to effect when idle, p50 ms", self.idle_ms, calls)
+
+    async def direct(self):
+        ids = itertools.count()
+        async with (
+            pgqueuer(self.url, self.connections) as enqueue,
+            dbos(self.url, self.connections) as workflow,
+            cluster(self.url) as nodes,
+            nodes.client() as client,
+        ):
+
+            def submit(connection, number):
+                command = Command(f"job-{next(ids)}", "effects", "job", "", b'{"number":%d}' % number)
+                return client.submit(command, wait=Wait.COMMITTED)
+
+            calls = {"pgqueuer": enqueue, "DBOS": workflow, "fencepost": submit}
+            await self.compare(f"direct submission to effect, {CALLERS} callers, jobs/s", self.rate, calls)
+
+    async def notify(self):
+        async def commits(change):
+            await self.database.execute(TABLES + SCHEMA + change)
+            started = time.monotonic()
+            return await self.load(with_order(insert), self.arguments.seconds) / (time.monotonic() - started)
+
+        drop = "DROP TRIGGER fencepost_notify ON fencepost_outbox;"
+        always = "CREATE TRIGGER always AFTER INSERT ON fencepost_outbox EXECUTE FUNCTION fencepost_outbox_notify()"
+        changes = {"no trigger": drop, "as installed": "", "always NOTIFY": drop + always}
+        await self.compare(f"{CALLERS} writers with no relay running, commits/s", commits, changes)
+
+    async def backlog(self):
+        fill = """INSERT INTO fencepost_outbox(resource, effect, lane, payload)
+            SELECT 'stalled', 'job', n % 1000, json_build_object('number', n) FROM generate_series(1, $1) n"""
+        print("backlog for a stalled resource")
+        async with cluster(self.url, (RESOURCE + SOURCE).format(name="stalled", url=self.url)) as nodes:
+            for before, rows in itertools.pairwise((0, 0, self.arguments.rows // 10, self.arguments.rows)):
+                await self.database.execute(fill, rows - before)
+                await insert(self.database, 0)
+                await self.executed(1)
+                latency = await self.idle_ms(with_order(insert))
+                pages = int(Path(f"/proc/{(await nodes.leader())['pid']}/statm").read_text().split()[1])
+                memory = pages * os.sysconf("SC_PAGE_SIZE") >> 20
+                print(f"  {rows:>10,} rows: leader {memory} MiB, other rows p50 {latency:.1f} ms", flush=True)
+
+
+async def run(url, arguments):
+    for part in arguments.parts:
+        async with AsyncExitStack() as stack:
+            connections = [await asyncpg.connect(url) for _ in range(CALLERS)]
+            for connection in connections:
+                stack.push_async_callback(connection.close)
+            await connections[0].execute(TABLES + SCHEMA)
+            await getattr(Bench(url, connections, arguments), part)()
+
+
+def main():
+    parts = ["relay", "notify", "backlog", "direct"]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("parts", nargs="*", default=parts)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=2)
+    parser.add_argument("--rows", type=int, default=1_000_000)
+    arguments = parser.parse_args()
+    if not set(arguments.parts) <= set(parts):
+        parser.error(f"the parts are {', '.join(parts)}")
+    print(machine())
+    with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
+        Path(folder).chmod(0o711)
+        server = PostgresServer(Path(folder))
+        server.start_blocking(max_connections="200")
+        try:
+            uvloop.run(run(server.url, arguments))
+        finally:
+            server.end()
+
+
+if __name__ == "__main__":
+    main()
