@@ -134,7 +134,8 @@ def test_a_transaction_commits_only_with_a_current_token(driver, place, request)
 @asynccontextmanager
 async def with_asyncpg(url, autocommit=False):
     async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as connection:
-        async with nullcontext() if autocommit else connection.transaction():
+        transaction = nullcontext() if autocommit else connection.transaction()
+        async with transaction:
             yield connection
 
 
@@ -188,7 +189,7 @@ def test_sqlite_keeps_a_successor_out_until_the_commit_and_unlocks_on_refusal(fi
 
 @pytest.mark.parametrize("shown", [FencingToken(1, 2), "1.2", None, token(0), token(2**63), token("2"), token(1, "")])
 def test_only_a_valid_scope_token_is_taken(file, shown):
-    with with_sqlite3(file) as (connection, _), pytest.raises((TypeError, ValueError), match="(?i)token"):
+    with with_sqlite3(file) as (connection, _), pytest.raises((TypeError, ValueError), match=r"(?i)token"):
         guard(connection, shown)
 
 
