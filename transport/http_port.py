@@ -107,6 +107,7 @@ class HttpConnection(HttpToolsProtocol):
         self.app, self.logger, self.access_log = self._serve, _SILENT, False
         self.port = port
         self.trusted = not port.public
+        self.new = True
         self.responded = False
         self.over: asyncio.Future[None] = self.loop.create_future()
         self._buffer = b""
@@ -177,7 +178,7 @@ class HttpConnection(HttpToolsProtocol):
             self._regulate()
 
     def take_turn(self) -> None:
-        self._queued = False
+        self._queued = self.new = False
         self._reads += 1
         self._read()
 
@@ -409,8 +410,8 @@ class HttpPort(Acceptor):
             self._throttled.remove(connection)
 
     def throttle(self, connection: HttpConnection) -> None:
-        """Give it a turn, now or later. A first request goes ahead of connections that have had a response."""
-        if connection.cycle is None and not connection._reads:
+        """Give it a turn, now or later. New connections go first, so that a flood does not delay probes."""
+        if connection.new:
             self._throttled.appendleft(connection)
         else:
             self._throttled.append(connection)
@@ -420,7 +421,9 @@ class HttpPort(Acceptor):
     def _release(self) -> None:
         loop = asyncio.get_running_loop()
         before, self._allowance_at = self._allowance_at, loop.time()
-        self.allowance = min(self.allowance + (self._allowance_at - before) * UNTRUSTED_RATE_MAX, UNTRUSTED_RATE_MAX / 4)
+        self.allowance = min(
+            self.allowance + (self._allowance_at - before) * UNTRUSTED_RATE_MAX, UNTRUSTED_RATE_MAX / 4
+        )
         while self._throttled and self.allowance >= 1:
             self.allowance -= 1
             self._throttled.popleft().take_turn()

@@ -28,7 +28,13 @@ REQUESTS_MAX = 288
 """API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
 
 OPERATIONS = (*commands.OPERATIONS, *cluster.OPERATIONS, *scopes.OPERATIONS)
-_ROUTES = [(compile_path(each.path.replace("}", ":path}"))[0], each) for each in OPERATIONS]
+_ROUTES = {
+    path: (
+        compile_path(path.replace("}", ":path}"))[0],
+        {each.method: each for each in OPERATIONS if each.path == path},
+    )
+    for path in (operation.path for operation in OPERATIONS)
+}
 """Ids and names may contain slashes."""
 
 
@@ -75,7 +81,7 @@ class NodeApp:
             raise Busy(f"this node is answering {REQUESTS_MAX} HTTP requests", next_step="send fewer, or use /v1/batch")
         if CONNECTION in scope:
             scope[CONNECTION].trust()
-        operation, named = _route(scope["method"], path)
+        operation, named = _route(scope, path)
         query = decode_query(scope["query_string"], operation.query)
         data = await read_body(operation, headers, receive) if operation.method == "POST" else b""
         return await operation.handler(Call(self._backend, session, operation, scope, headers, named, query, data))
@@ -119,16 +125,17 @@ class NodeApp:
         await send(message)
 
 
-def _route(method: str, path: str) -> tuple[Operation, dict[str, str]]:
-    """The operation and its path parameters. Starlette's router would answer 404 and 405 in plain text."""
-    allowed = set()
-    for pattern, operation in _ROUTES:
+def _route(scope: Scope, path: str) -> tuple[Operation, dict[str, str]]:
+    """The operation and its path parameters. Starlette's router cannot tell x/cancel from the id x%2Fcancel."""
+    method = "GET" if scope["method"] == "HEAD" else scope["method"]
+    for template, (pattern, operations) in _ROUTES.items():
         if found := pattern.fullmatch(path):
-            if method == operation.method or (method == "HEAD" and operation.method == "GET"):
-                return operation, found.groupdict()
-            allowed.add(operation.method)
-    if allowed:
-        raise _wrong_method(method, allowed)
+            named = found.groupdict()
+            if named and "}/" in template and b"%2f" in (scope.get("raw_path") or b"").rpartition(b"/")[2].lower():
+                continue
+            if method not in operations:
+                raise _wrong_method(scope["method"], set(operations))
+            return operations[method], named
     raise NotFound("no such route", next_step="see /openapi.json")
 
 

@@ -29,7 +29,6 @@ from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, Wait
 from ...transport.client.api import Client
 from ...transport.codec import ErrorBody, error_of
-from ...transport.tls.credentials import NodeCredentials
 from .pacing import Pacer
 
 if TYPE_CHECKING:
@@ -46,7 +45,7 @@ class Backend:
 
     def __init__(self, node: ComposedNode) -> None:
         self.node = node
-        self.parsing, self.reading = Pacer(0.5), Pacer(0.25)
+        self.parsing, self.parsing_large, self.reading = Pacer(0.5), Pacer(0.25), Pacer(0.25)
         # Confirmed reads run later, all in one turn of the loop, so their number is limited instead of their time.
         self.confirmed_reads = asyncio.Semaphore(4)
         self.batch_windows = asyncio.Semaphore(16)
@@ -64,13 +63,7 @@ class Backend:
         self.require_running()
         node, principal = self.node, session.principal
         if (client := self._clients.pop(principal, None)) is None:
-            # insecure applies only between nodes that accept plain connections, and those trust everyone.
-            credentials = NodeCredentials(
-                node.tls, token=session.token, on_behalf_of=session.certificate, insecure=True
-            )
-            client = Client(
-                [node.configuration.node.client], cluster_id=node.identity.cluster_id, credentials=credentials
-            )
+            client = node.client(token=session.token, on_behalf_of=session.certificate)
         self._clients[principal] = client
         self._users[principal] += 1
         try:
@@ -98,6 +91,9 @@ class _Request:
     def answer(self, answers: list[Answer]) -> None:
         self.reply(0, answers[0])
 
+    def revoked(self) -> None:
+        self.reply(0, "the credential was revoked meanwhile")
+
     def reply(self, request_id: int, body: Any) -> None:
         if not self.result.done():
             self.result.set_result(body)
@@ -119,18 +115,22 @@ class Session:
 
     async def submit(self, command: Command, wait: Wait, timeout_s: float) -> Answer:
         """Raises what :meth:`Client.submit` raises."""
-        loop = self.backend.node.loop.event_loop
+        node = self.backend.node
+        loop = node.loop.event_loop
         request, deadline, answer = _Request(loop), loop.time() + timeout_s, None
         timer = loop.call_later(timeout_s, request.reply, 0, None)
+        unwatch = node.gate.watch(self.principal, request.revoked) if wait is Wait.DONE else None
         try:
             self.handler.submit(request, [SubmitRequest(0, wait, encode(command))])
             answer = await request.result
         finally:
             timer.cancel()
-            if answer is None:
+            if unwatch is not None:
+                unwatch()
+            if not isinstance(answer, Answer):
                 self.handler.closed(request)
         if not isinstance(answer, Answer):
-            raise _unknown(command, f"it was not {wait.name.lower()} within {timeout_s:g} s")
+            raise _unknown(command, answer or f"it was not {wait.name.lower()} within {timeout_s:g} s")
         if answer.status == AnswerStatus.DONE:
             return answer
         if answer.status == AnswerStatus.REFUSED:

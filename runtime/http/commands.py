@@ -40,7 +40,7 @@ from .operations import (
 BATCH_LINES_MAX = 10_000
 _WINDOW = 256
 """Lines of a batch that are in flight together."""
-_WAITS = {None: Wait.COMMITTED, **{each.name.lower(): each for each in Wait}}
+_WAITS = {None: Wait.COMMITTED, "accepted": Wait.ACCEPTED, "committed": Wait.COMMITTED, "done": Wait.DONE}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
@@ -194,7 +194,7 @@ async def submit_command(call: Call) -> Any:
     finally:
         if first[1] is command:
             del in_flight[operation_id]
-    location = (b"location", f"{quote(call.scope.get('root_path', ''))}/v1/commands/{quote(operation_id, '')}".encode())
+    location = (b"location", f"{quote(call.scope['path'])}/{quote(operation_id, '')}".encode())
     headers = (location, (b"idempotent-replayed", b"true")) if answer.replayed else (location,)
     return Json(_receipt(command, answer), 200 if answer.state in TERMINAL else 202, headers)
 
@@ -244,6 +244,8 @@ async def submit_batch(call: Call) -> StreamingResponse:
     A batch is not atomic. It is safe to send again.
     """
     data = call.data.removeprefix(b"\xef\xbb\xbf").rstrip()
+    if not data:
+        raise CommandInvalid("the batch is empty")
     if data.count(b"\n") >= BATCH_LINES_MAX:
         raise TooLarge(f"a batch has at most {BATCH_LINES_MAX} lines", next_step="split it")
     return StreamingResponse(_batch(call, data, _key(call), seconds(call.query.timeout)), media_type=LINES)
@@ -279,8 +281,9 @@ async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> 
 
     lines = data.split(b"\n")
     for start in range(0, len(lines), _WINDOW):
+        window = b"\n".join(lines[start : start + _WINDOW])
+        commands = await call.parse(partial(parse, start + 1), window, inline_bytes=0)
         async with call.backend.batch_windows:
-            commands = await call.parse(partial(parse, start + 1), b"\n".join(lines[start : start + _WINDOW]))
             results = await asyncio.gather(*(submit(*each, stopped) for each in commands.items()))
         yield b"".join([encode(each) + b"\n" for each in results])
 

@@ -12,7 +12,7 @@ import msgspec
 
 from ...transport.http_messages import JSON, PROBLEM
 from ..assembly import VERSION
-from .operations import Operation, Problem
+from .operations import BYTES, LINES, Operation, Problem
 
 _ERRORS = (400, 401, 403, 404, 409, 413, 415, 422, 503, 504)
 _STRING = {"type": "string"}
@@ -63,11 +63,13 @@ def _operation(operation: Operation, query: dict[str, Any]) -> dict[str, Any]:
     }
     if operation.body is not None:
         required = any(field.required for field in msgspec.structs.fields(operation.body))
-        described["requestBody"] = {"required": required, "content": _content(operation.body, operation.media_type)}
+        body = _content(operation.body, BYTES if operation.media_type == LINES else JSON)
+        described["requestBody"] = {"required": required, "content": body}
     return described
 
 
 def _content(model: type, media_type: str) -> dict[str, Any]:
     if media_type in (JSON, PROBLEM):
         return {media_type: {"schema": {"$ref": f"#/components/schemas/{model.__name__}"}}}
-    return {media_type: {"schema": {**_STRING, "format": "binary", "description": f"One {model.__name__} per line."}}}
+    schema = {**_STRING, "format": "binary", "description": f"One {model.__name__} per line ({LINES})."}
+    return {media_type: {"schema": schema}}

@@ -24,11 +24,13 @@ T = TypeVar("T")
 
 BODY_BYTES_MAX = 4 << 20
 _INLINE_BYTES = 1 << 10
-_ON_LOOP_BYTES = 32 << 10
+_ON_LOOP_BYTES = 64 << 10
 """Larger bodies are parsed on a thread: a megabyte of numbers takes longer than a heartbeat."""
 
 LINES = "application/x-ndjson"
-_MEDIA_TYPES = {JSON: (JSON,), LINES: (LINES, "application/jsonl")}
+BYTES = "application/octet-stream"
+"""Accepted for JSON lines, because generated clients can send nothing else."""
+_MEDIA_TYPES = {JSON: (JSON,), LINES: (LINES, "application/jsonl", BYTES)}
 _STATUS_OF_CODE = {
     "INTERNAL": 500, "UNAUTHENTICATED": 401, "TOO_LARGE": 413, "OPERATION_ID_REUSED": 422, "OPERATION_ID_EXPIRED": 422,
     "TRANSFER_REFUSED": 409, "SCOPE_HELD": 409, "LEASE_LOST": 409,
@@ -108,10 +110,12 @@ class Call:
     query: Any
     data: bytes
 
-    async def parse(self, parser: Callable[[bytes], T], data: bytes) -> T:
-        if len(data) <= _INLINE_BYTES:
+    async def parse(self, parser: Callable[[bytes], T], data: bytes, inline_bytes: int = _INLINE_BYTES) -> T:
+        if len(data) <= inline_bytes:
             return parser(data)
-        return await self.backend.parsing.run(lambda: parser(data), on_thread=len(data) > _ON_LOOP_BYTES)
+        if len(data) <= _ON_LOOP_BYTES:
+            return await self.backend.parsing.run(lambda: parser(data))
+        return await self.backend.parsing_large.run(lambda: parser(data), on_thread=True)
 
     async def parameters(self) -> dict[str, Any]:
         """The fields of the path, query and body, under their published names."""
@@ -142,7 +146,11 @@ async def read_body(operation: Operation, headers: dict[bytes, bytes], receive: 
 
 def decode(data: bytes, model: type[T]) -> T:
     try:
-        return msgspec.convert(values.parse(data, unique_keys=True), model)
+        value = values.parse(data)
+        # The slower parser is needed only if a duplicate key may have been dropped, which removes a colon.
+        if b"\\u003" in data or encode(value).count(b":") != data.count(b":"):
+            value = values.parse(data, unique_keys=True)
+        return msgspec.convert(value, model)
     except (values.InvalidValue, msgspec.ValidationError) as error:
         raise CommandInvalid(f"invalid body: {str(error)[:500]}", next_step=_fields(model)) from None
 

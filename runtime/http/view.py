@@ -59,9 +59,3 @@ class ComposedView:
         leads = raft.role is Role.LEADER
         needed = raft.term_start_index if leads else raft.commit_index - APPLYING_BEHIND_MAX
         return Check(applied >= needed, f"{applied} of {raft.commit_index} committed")
-
-
-def make_gateway(listen, node):  # type: ignore[no-untyped-def]
-    from .app import NodePort
-
-    return NodePort(node)

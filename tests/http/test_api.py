@@ -93,6 +93,7 @@ async def test_dead_letters_are_redriven_resolved_and_discarded(http):
 async def test_invalid_requests_are_problems_and_commit_nothing(http):
     tails = ('"paylod": 1', '"payload": NaN', '"payload": 1e999', '"payload": {"a": 1, "a": 2}', '"lane": "\\n"')
     tails += ('"payload": "\\ud800"', '"\\ud800": 1', '"id": "other"', '"deadline": "2030-01-01T00:00:00"')
+    tails += ('"payload": {"a": 1, "a": "\\u003a"}', '"effect": "again"')
     tails += ('"deadline": "1970-01-01T00:00:00Z"', f'"payload": "{"x" * 2**20}"', '"payload": ' + "[" * 9999)
     for body in ("", "[]", b"\xff", *(f'{{"resource": "r", "effect": "e", {tail}}}' for tail in tails)):
         response = await http.post("/v1/commands", content=body, headers={**JSON, "Idempotency-Key": "a"})
@@ -181,3 +182,13 @@ async def test_beyond_loopback_only_the_probes_are_open(request, tmp_path):
         assert (await submit(http, "a")).is_success
     async with single_node(tmp_path / "b", host="0.0.0.0", node_keys="insecure = true") as http:
         assert (await submit(http, "a")).is_success
+
+
+async def test_revocation_ends_a_waiting_submission(http):
+    async with http.cluster.http("n1", token=await http.cluster.token("shop", "submit")) as shop:
+        waiting = asyncio.create_task(submit(shop, "a", WAITS, wait="done"))
+        await reaches(http, "a", "committed")
+        async with http.cluster.client() as client:
+            await client.call("token.revoke", {"name": "shop"}, leader=True)
+        assert problem(await waiting) == (504, "OUTCOME_UNKNOWN")
+        assert "revoked" in waiting.result().text

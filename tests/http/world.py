@@ -22,6 +22,7 @@ path = "ledger.db"
 schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0))"
 effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
 """
+FAST = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "100ms"\n'
 CREDIT = {"resource": "ledger", "effect": "credit", "payload": {"cents": 1}}
 WAITS = {**CREDIT, "not_before": "2099-01-01T00:00:00Z"}
 JSON = {"Content-Type": "application/json"}
@@ -63,8 +64,7 @@ class HttpCluster(LocalCluster):
 @asynccontextmanager
 async def single_node(folder, **settings):
     """An HTTP client of a node in this process, with the attributes ``node`` and ``cluster``."""
-    fast = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "100ms"\n'
-    async with HttpCluster(folder, nodes=["n1"], definitions=fast, **settings) as cluster, cluster.http("n1") as http:
+    async with HttpCluster(folder, nodes=["n1"], definitions=FAST, **settings) as cluster, cluster.http("n1") as http:
         http.cluster, http.node = cluster, ComposedNode(load(folder / "n1.toml"))
         try:
             await http.node.start()
