@@ -79,6 +79,8 @@ class _Campaign:
         settings, render = self._session.settings, self._session.render
         # A default timeout from the environment or a context must not end a standby.
         timeout_s = settings.timeout_s(0) if settings.sources.get("timeout", "").startswith("flag") else None
+        if render.machine:
+            self._session.log_to_stderr("warning")
         self._forward_signals()
         try:
             _check_program(self._command[0])
