@@ -6,11 +6,14 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any
 
+from msgspec import to_builtins
+
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
 from ..raft.core.token import token_json
 from ..raft.node.admin.members import configuration_json
+from ..raft.node.apply.cluster import decode_change
 from ..raft.outbox.codec import Command, Dispatch, Election, Outcome, OutcomeRow, Resolve, Retention, decode
 from ..raft.outbox.transitions import Finding, Verdict
 from ..raft.values import json_or_text
@@ -35,6 +38,8 @@ def _content(entry: Entry) -> dict[str, Any]:
     try:
         if entry.kind == EntryKind.CONFIGURATION:
             return {"type": "configuration", **configuration_json(decode_configuration(entry.data))}
+        if entry.kind == EntryKind.CLUSTER:
+            return {name: value for name, value in to_builtins(decode_change(entry)).items() if name != "sha256"}
         if entry.kind == EntryKind.OUTBOX:
             return _outbox(entry.data)
     except UnknownEntry as error:
@@ -105,6 +110,8 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"resolve {content['id']} as {content['finding']}" + _note(content)
         case "expiry":
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
+        case "level" | "token.create" | "token.revoke" | "cert.revoke":
+            return f"{content['type']} {content.get('level') or content.get('name') or content['serial']}"
         case "tick":
             return "tick: advances cluster time"
         case "retention":

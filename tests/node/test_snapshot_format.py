@@ -218,7 +218,11 @@ def test_an_entry_of_an_unknown_kind_is_not_applied(node: Node) -> None:
         (snapshot_format._Chunks.check_tail, "if digest != expected:", "if False:"),
         (snapshot_format._Chunks.check_tail, "if self._source.peek():", "if False:"),
         (snapshot_format.decode_snapshot, "if next(section, None) is not None:", "if False:"),
-        (snapshot_format.decode_snapshot, "if not set(readers) - set(optional) <= set(kinds) <= set(readers):", "if False:"),
+        (
+            snapshot_format.decode_snapshot,
+            "if not set(readers) - set(optional) <= set(kinds) <= set(readers):",
+            "if False:",
+        ),
         (snapshot_format._read_head, "if version != FORMAT_VERSION:", "if False:"),
         (Applier.capture, "machine.snapshot()", "(chunk for _ in (0,) for chunk in machine.snapshot())"),
         (Applier.adopt, "if not isinstance(machine, PreparingMachine):", "if False:"),
