@@ -145,6 +145,8 @@ class Engine:
         for request in list(self._table.values()):
             if not request.uncertain and request.link is None and (refusal := self.endpoints.refusal()):
                 self._fail(request, refusal)
+            elif request.link is None and self.endpoints.credentials_refusal():
+                self._fail(request, failure_of(request, self.endpoints.tried()))
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
         """Drop links to older incarnations once we meet a newer one."""

@@ -86,6 +86,8 @@ def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError
     """The error of a REFUSED answer, as the class of its code."""
     message = answer.detail or answer.code
     tried = [f"{address}  refused it: {message}"]
+    if request.uncertain and answer.code in ("UNAUTHENTICATED", "PERMISSION_DENIED"):
+        return failure_of(request, tried)  # These say nothing about the earlier attempt.
     next_step = suggested("command show", request.operation_id) if answer.code == "OPERATION_ID_REUSED" else ""
     return error_of(ErrorBody(answer.code, message, Outcome.REFUSED, tried, next_step))
 
