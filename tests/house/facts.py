@@ -285,6 +285,7 @@ LIMITS = {
     ],
     "Clients and the command line": [
         ("transport.client.endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),
+        ("runtime.guards.scripts:IDLE_TIMEOUT_S", "Idle time in a guarded PostgreSQL transaction", "Session ended"),
         ("cli.input_files:RECORD_CHARACTERS_MAX", "Characters in an input record", "Refused"),
         ("raft.effects.queue:BLOCKED_LANES_SHOWN", "Blocked lanes listed per resource", "Only counted"),
         ("cli.bulk.run:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),

@@ -17,6 +17,7 @@ WORDS_MAX = {
     "docs/http.md": 700,
     "docs/sources.md": 950,
     "docs/python.md": 1_500,
+    "docs/leading.md": 1_000,
     "docs/embedding.md": 1_500,
     "docs/testing.md": 1_500,
     "docs/deploy.md": 1_000,
