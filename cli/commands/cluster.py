@@ -51,7 +51,7 @@ _RESOURCE_EXAMPLE = """
     "--resources",
     metavar="FILE",
     type=PATH,
-    help="TOML with [resources.…] tables to put into every node's file. Relative paths in it start at DIR.",
+    help="TOML with [resources.…] and [sources.…] tables for every node's file. Relative paths in it start at DIR.",
 )
 @click.option(
     "--tls",
@@ -125,7 +125,7 @@ def _read_resources(path: Path) -> str:
     """The text of the file, which becomes the end of each node's file. Raises UsageProblem."""
     try:
         text = read_file_text(path)
-        others = [key for key in tomllib.loads(text) if key != "resources"]
+        others = [key for key in tomllib.loads(text) if key not in ("resources", "sources")]
     except tomllib.TOMLDecodeError as error:
         raise UsageProblem(f"--resources: {path} is not TOML: {error}; nothing was written") from error
     except ValueError as error:

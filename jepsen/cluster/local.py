@@ -141,7 +141,8 @@ class LocalCluster:
 
     ``definitions`` is TOML put at the end of every node's file (resources, ``[raft]``, …); relative
     paths in it are relative to ``folder``. ``commands`` gives single nodes another command than
-    ``command``, which is the beginning of a command line like :func:`node_command`'s.
+    ``command``, which is the beginning of a command line like :func:`node_command`'s. With
+    ``initial_level=1`` the files omit that key, so that older versions can read them.
     """
 
     def __init__(
