@@ -50,13 +50,14 @@ async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret
 
     async with cluster.client(credentials=stolen) as client:
         unfinished = credit("waits", effect="undefined")
-        waiting = asyncio.create_task(client.submit(unfinished))
+        waiting = asyncio.create_task(client.submit(unfinished, timeout_s=3600))
         await client.submit(unfinished, wait=Wait.COMMITTED)
         await run(cluster, "cert revoke tls/laptop.crt")
         with pytest.raises(OutcomeUnknown):
-            await waiting
+            await asyncio.wait_for(waiting, 60)
         await refused_by_every_node(cluster, client)
 
+    await run(cluster, "cert revoke tls/ca.crt", 2)
     await run(cluster, "cert revoke tls/n3.crt")
 
     async def n3_is_cut_off():
