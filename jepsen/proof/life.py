@@ -92,14 +92,20 @@ class Life:
         world.start_all()
         stage.supervise()
         self.load.start()
+        if holders := int(plan.settings.get("holders", 0)):
+            stage.contenders.start(holders)
         for fault in plan.faults:
             world.later(fault.at_ns, self._do, fault.kind, fault.parameters)
         world.run_for(plan.safety_ns)
         stage.heal()
         self.liveness.come_alive()
+        if holders:
+            stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
         self.liveness.stay_alive(plan.quiet_ns)
         self._look_last()
+        if stage.contenders.restore_after_ns:
+            stage.contenders.restore()
 
     def _do(self, kind: str, parameters: dict[str, int | float | str]) -> None:
         """One fault of the plan, now."""

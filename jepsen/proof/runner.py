@@ -18,7 +18,7 @@ from .mutants.rare import RARE
 from .plan import Plan
 from .replay import replay_command, run_plan, shrink
 from .report import Report
-from .schedule import NO_FOCUS, SHORT, USUAL, Scale, plan_of
+from .schedule import DIRECTED, NO_FOCUS, SHORT, USUAL, Scale, directed_seeds, plan_of
 from .shrink import Failure
 
 SEEDS_MIN = 1000
@@ -121,11 +121,20 @@ class Prover:
         with workers(self._processes) as do:
             for done in do(self._tasks(seeds, trials)):
                 self._take(done)
+        self.cover(list(DIRECTED))
         if hours_min is None:
             hours_min = seeds * HOURS_PER_SEED
         mutants = MUTANTS if trials else ()
         problems = self.report.problems(seeds_min=seeds, hours_min=hours_min, mutants=mutants)
         return self._conclude(problems)
+
+    def cover(self, names: list[str]) -> None:
+        """Run directed seeds for the faults and starting states that have not occurred, so coverage needs no luck."""
+        coverage = self.report.coverage
+        for name in names:
+            for seed in directed_seeds(name):
+                if not coverage.faults[name] and not coverage.hard_states[name]:
+                    self._take(work(Task(seed, USUAL)))
 
     def soak(self, minutes: float) -> bool:
         """New seeds for ``minutes`` (0: without end), or until interrupted."""

@@ -52,22 +52,46 @@ FIVE_SHARE = 0.35
 CLIENTS_MAX = 4
 TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (800, 2400))
 """Heartbeat and election timeout."""
+HOLDERS = 3
+HOLDERS_EVERY = 5
+"""Every fifth seed has holders of scopes, and their faults in addition to the others."""
+HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
+
+DIRECTED = {
+    **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
+    **{name: Focus(hard_state=name) for name in sorted(HARD_STATES)},
+    "observed.stale-holder": Focus("holder.pause", {"holders": HOLDERS}),
+}
+DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
+"""Reserved: each has only one kind of fault, or a fixed starting state, and can be replayed like any other seed."""
+
+
+def directed_seeds(name: str) -> range:
+    """The seeds that aim at this kind of fault or starting state."""
+    return DIRECTED_SEEDS[list(DIRECTED).index(name) :: len(DIRECTED)]
 
 
 def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus: Focus = NO_FOCUS) -> Plan:
     """The plan of a seed. ``nodes`` overrides how many there are, and nothing else."""
+    if seed in DIRECTED_SEEDS and focus is NO_FOCUS:
+        focus = list(DIRECTED.values())[DIRECTED_SEEDS.index(seed) % len(DIRECTED)]
+    holders = HOLDERS if focus is NO_FOCUS and seed % HOLDERS_EVERY == 2 else 0
     shape, content = stream(seed, "shape"), stream(seed, "faults")
     drawn = 5 if shape.random() < FIVE_SHARE else 3
     hard_state = shape.choice(sorted(HARD_STATES)) if shape.random() < HARD_STATE_SHARE else ""
     hard_state = focus.hard_state or hard_state
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
-    settings: dict[str, Any] = _settings(stream(seed, "settings")) | dict(focus.settings)
+    settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders} | dict(focus.settings)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in HARD_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():
             settings["resources"] += f" {needed}"
     faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)
+    if holders:
+        random = stream(seed, "holder faults")
+        more = _faults(random, random.sample(HOLDER_KINDS, 4), safety_ns, 2 * scale.pace_ns)
+        faults = tuple(sorted(faults + more, key=lambda fault: fault.at_ns))
     return Plan(seed, nodes or focus.nodes or drawn, clients, hard_state, settings, safety_ns, quiet_ns, faults)
 
 
@@ -88,7 +112,7 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
 
 def _subset(random: Random) -> list[str]:
     """Three to eight kinds, heavier ones more often; what many runs must have, in as many as that takes."""
-    names = list(KINDS)
+    names = [name for name in KINDS if name not in HOLDER_KINDS]
     wanted = random.randint(3, 8)
     chosen = [name for name, share in OFTEN.items() if random.random() < share]
     while len(chosen) < wanted:

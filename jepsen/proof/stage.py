@@ -14,6 +14,7 @@ from ...raft.ports import Wait
 from ..invariants import DiskFate, all_properties
 from ..sim.clients import Client
 from ..sim.disk import SimDisk
+from .contenders import Contenders
 from .damage import make_sound, rot_somewhere
 from .looks import Looks
 from .operator import Operator
@@ -43,6 +44,7 @@ class Stage:
         self.world = world
         self.happened: Counter[str] = Counter()
         self.operator = Operator(self)
+        self.contenders = Contenders(world, self.happened)
         self.looks = Looks(self)
         self.over = False
         """The phase with faults has ended; what faults planned for later is not done any more."""
@@ -156,19 +158,19 @@ class Stage:
         """A client of its own reads something linearizably, and asks this node first."""
         number = len(self.others)
         if self.world.hosts[name].node is not None:
-            self._other().read(f"{'rl'[number % 2]}{number // 2 % 2}", at=name)
+            self.other_client().read(f"{'rl'[number % 2]}{number // 2 % 2}", at=name)
 
     def submit_at(self, name: str, resource: str, lane: str, operation_id: str = "") -> None:
         """A client of its own has a command executed, asks this node first, and waits for the commit."""
         if self.world.hosts[name].node is not None:
-            self._other().submit(
+            self.other_client().submit(
                 operation_id or self.new_id(), resource=resource, lane=lane, wait=Wait.COMMITTED, at=name
             )
 
     def new_id(self) -> str:
         return f"other-{len(self.others)}"
 
-    def _other(self) -> Client:
+    def other_client(self) -> Client:
         client = Client(self.world, f"other{len(self.others)}")
         self.others.append(client)
         return client
@@ -356,6 +358,7 @@ class Stage:
         world = self.world
         world.note("healed")
         self.over = True
+        self.contenders.heal()
         # Where nothing is wrong, no message takes so long that its leader is missed.
         world.network.set(self._base._replace(tail_max_ns=world.options.heartbeat_interval))
         world.network.heal()

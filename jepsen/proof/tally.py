@@ -15,10 +15,17 @@ from ..invariants.observed import ObservedNode
 from ..invariants.property import Property
 from ..sim.resource import OutsideResource, ResourceCall
 
-OBSERVED = ("observed.snapshot", "observed.compaction", "observed.install", "observed.joint", "observed.read-back")
+OBSERVED = (
+    "observed.snapshot",
+    "observed.compaction",
+    "observed.install",
+    "observed.joint",
+    "observed.read-back",
+    "observed.stale-holder",
+)
 """Not done to the cluster but brought about: snapshots taken, logs compacted, snapshots installed, joint
-configurations entered, entries read back from a disk and sent to a follower. They are counted with the faults, and a
-run set has to have had them as well."""
+configurations entered, entries read back from a disk and sent to a follower, a former holder's write refused. They
+are counted with the faults, and a run set has to have had them as well."""
 
 
 class Tally(Property):

@@ -89,6 +89,11 @@ class Hooks:
             self.failed(error)
             raise
 
+    def clear(self) -> None:
+        for name, callbacks in vars(self).items():
+            if name != "failed":
+                callbacks.clear()
+
     def add(self, observer: Observer) -> None:
         for name, callbacks in vars(self).items():
             if name != "failed" and getattr(type(observer), name) is not getattr(Observer, name):

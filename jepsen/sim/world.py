@@ -108,6 +108,9 @@ class World:
             node.process.kill()
         self._stack.close()
 
+    def at_exit(self, callback: Callable[[], None]) -> None:
+        self._stack.callback(callback)
+
     # -- time ---------------------------------------------------------------------------------------
 
     @property

@@ -21,6 +21,7 @@ Draw = Callable[[Random], dict[str, Any]]
 TARGETS: dict[str, Callable[[Stage, dict[str, Any]], object]] = {
     "name": lambda stage, drawn: stage.target(drawn["role"], drawn["pick"]),
     "leader": lambda stage, drawn: stage.world.leader(),
+    "holder": lambda stage, drawn: stage.contenders.pick(drawn["pick"]),
     "resource": lambda stage, drawn: stage.resource(drawn["which"]),
 }
 """Resolved when the fault is due. A fault whose target does not exist is skipped."""

@@ -1,0 +1,164 @@
+"""Processes that compete for scopes, write to a guarded resource and save checkpoints."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+
+from ...raft.coordination.token import ScopeToken
+from ...raft.core.errors import FencepostError, LeaseLost, Outcome, StaleLeader
+from ...raft.core.level import LevelTooLow
+from ...raft.core.options import SECOND
+from ...runtime.guards.tokens import check_scope
+from ...storage.forcing import force_recovery, recovered_configuration
+from ...transport.client.holder import Leader
+from ..invariants.property import PropertyViolated
+from ..invariants.scopes import STARVES, ScopeProperties
+from ..sim.holders import HolderProcess
+from ..sim.node import DATA_DIRECTORY
+from ..sim.world import World
+
+SCOPES = ("a", "b")
+SERVED_WITHIN_TTLS = 60
+
+
+class Contenders:
+    def __init__(self, world: World, happened: Counter[str]) -> None:
+        self._world = world
+        self._happened = happened
+        self.ttl_ns = 3 * world.options.election_timeout // 2
+        self.holders: list[HolderProcess] = []
+        self.working: list[HolderProcess] = []
+        self.restore_after_ns = 0
+        """If set, the run ends with the restore of a backup of this age."""
+        self._properties = ScopeProperties(world)
+        self._fences: dict[str, tuple[str, int, int]] = {}
+        self._tasks: dict[asyncio.Task[None], HolderProcess] = {}
+        self._repeat = True
+
+    def start(self, count: int) -> None:
+        self._world.hooks.add(self._properties)
+        for _ in range(count):
+            self.add()
+
+    def add(self) -> None:
+        holder = HolderProcess(self._world, f"h{len(self.holders)}")
+        holder.on_reply.append(self._properties.replied)
+        self.holders.append(holder)
+        for scope in SCOPES:
+            self.contend(holder, scope)
+
+    def alive(self) -> list[HolderProcess]:
+        return [holder for holder in self.holders if not holder.process.dead]
+
+    def pick(self, number: int) -> HolderProcess | None:
+        """A process for a fault, usually one that holds a scope."""
+        holders = 3 * self.working + self.alive()
+        return holders[number % len(holders)] if holders else None
+
+    def contend(self, holder: HolderProcess, scope: str, *, briefly: bool = False) -> None:
+        task = holder.spawn(self._acquire(holder, scope, 1, None) if briefly else self._campaign(holder, scope))
+        self._tasks[task] = holder
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        del self._tasks[task]
+        task.result()
+
+    async def _campaign(self, holder: HolderProcess, scope: str) -> None:
+        while self._repeat:
+            timeout_s = holder.random.choice((None, None, None, 0, 1.0))
+            try:
+                await self._acquire(holder, scope, holder.random.choice((1, 3, 10, 30)), timeout_s)
+            except FencepostError as error:
+                if timeout_s is None or error.outcome is not Outcome.RETRY:
+                    raise
+
+    async def _acquire(self, holder: HolderProcess, scope: str, steps: int, timeout_s: float | None) -> None:
+        try:
+            async with holder.lead(scope, self.ttl_ns / SECOND, timeout_s) as leader:
+                self._world.note(holder.name, "leads", scope, "with", str(leader.token))
+                try:
+                    await self._work(holder, leader, steps)
+                except PropertyViolated as error:
+                    self._world.fail(error)
+        except LeaseLost:
+            self._world.note(holder.name, "lost", scope)
+        except LevelTooLow:  # The starting states have level 1, so these runs also upgrade under faults.
+            with suppress(FencepostError):
+                await holder.session.call("cluster.upgrade")
+            await asyncio.sleep(0.5)
+
+    async def _work(self, holder: HolderProcess, leader: Leader, steps: int) -> None:
+        properties = self._properties
+        rank = properties.began(leader)
+        self.working.append(holder)
+        try:
+            for step in range(steps):
+                await leader.ready()
+                properties.works(leader)
+                # Like a blocking call, the write happens even if the process pauses first and is then cancelled.
+                holder.process.loop.call_after_ns(self.ttl_ns // 12, self._write, leader.token)
+                if holder.random.random() < 0.3:
+                    await leader.save(checkpoint := b"%06d %02d" % (rank, step))
+                    properties.saved(leader.scope, checkpoint)
+                if steps == 1 or not self._repeat:
+                    break
+                await asyncio.sleep(self.ttl_ns / 10 / SECOND)
+        except asyncio.CancelledError:
+            await asyncio.sleep(leader.margin_s / 2)
+            raise
+        finally:
+            self.working.remove(holder)
+            properties.stopped(leader)
+
+    def _write(self, token: ScopeToken) -> None:
+        try:
+            check_scope(token, self._fences.get(token.scope))
+        except StaleLeader:
+            self._happened["observed.stale-holder"] += 1
+        else:
+            self._fences[token.scope] = (token.cluster, token.incarnation, token.index)
+            self._properties.accepted(token)
+
+    def heal(self) -> None:
+        """Nobody campaigns again, but those in line keep waiting."""
+        self._repeat = False
+        for holder in self.holders:
+            holder.heal()
+
+    def serve_all(self) -> None:
+        """Every live contender must get its turn, and the leases of dead ones must expire."""
+        world, waiting = self._world, []
+        for _ in range(SERVED_WITHIN_TTLS):
+            world.run_for(self.ttl_ns)
+            waiting = [holder.name for holder in self._tasks.values() if not holder.process.dead]
+            leader = world.leader()
+            if not waiting and leader is not None and not leader.applier.coordination.state.leases:
+                return
+        violation = PropertyViolated(STARVES, f"leases remain long after healing; still waiting: {waiting}")
+        raise world.violation(str(violation)) from violation
+
+    def restore(self) -> None:
+        """Lose the cluster and continue from an older copy of one disk, while the holders keep running."""
+        world = self._world
+        self._repeat = True
+        for holder in self.alive():
+            for scope in SCOPES:
+                self.contend(holder, scope)
+        world.run_for(self.ttl_ns)
+        host = world.elect().host
+        backup = host.disk.copy()
+        world.run_for(self.restore_after_ns)
+        for name in world.names:
+            world.kill(name)
+        host.disk.restore(backup)
+        alone = recovered_configuration(host.name, {}, ())
+        force_recovery(DATA_DIRECTORY, lambda _: alone, disk=host.disk, entropy=host.chance.randbytes)
+        world.hooks.clear()  # The other properties assume one incarnation.
+        self._properties.restored()
+        world.start(host.name)
+        world.run_for(4 * self.ttl_ns)
+        self.heal()
+        self.serve_all()

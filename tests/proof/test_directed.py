@@ -1,0 +1,18 @@
+"""Coverage does not depend on what the ordinary seeds happen to draw."""
+
+from __future__ import annotations
+
+import pytest
+
+from fencepost.jepsen.proof.runner import Prover
+
+
+@pytest.mark.endure
+def test_what_no_seed_has_reached_is_reached_by_directed_seeds_once():
+    kinds, states = ["disk.old-copy", "process.kill-in-effect"], ["figure-7f"]
+    prover = Prover(processes=1)
+    prover.cover(kinds + states)
+    coverage, seeds = prover.report.coverage, prover.report.coverage.seeds
+    assert [line for line in coverage.missing(kinds, states) if line.startswith("no seed")] == []
+    prover.cover(kinds + states)
+    assert (coverage.seeds, prover.report.violations) == (seeds, [])
