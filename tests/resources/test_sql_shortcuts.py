@@ -72,4 +72,5 @@ def test_merged_inserts_end_as_they_would_one_by_one(lite, table, sql):
     values = (1, 2.5, '"3"', 4, 5, 5, 6, 7, 2**53 + 1, 8)
     together = lite.send(*values), repr(lite.sql("SELECT * FROM t"))
     lite.sql("DELETE FROM t")
+    lite.effect(f"/* not merged */ {sql}", foreign_keys="REFERENCES" in table)
     assert together == ([lite.send(value)[0] for value in values], repr(lite.sql("SELECT * FROM t")))
