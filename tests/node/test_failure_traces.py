@@ -1,0 +1,80 @@
+"""Well-known ways in which a failover goes wrong."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from fencepost import LeaseLost, StaleLeader
+from fencepost.guards import guard
+from fencepost.jepsen.sim.holders import HolderProcess
+from fencepost.raft.core.options import MILLISECOND, Options
+
+from .world import World
+
+
+@pytest.mark.parametrize(("timeout_ms", "leaders"), [(200, 4), (1000, 1)])
+def test_a_timeout_below_the_stalls_of_a_cold_leader_causes_churn_but_no_duplicates(timeout_ms, leaders):
+    with World(
+        options=Options(election_timeout=timeout_ms * MILLISECOND, heartbeat_interval=60 * MILLISECOND)
+    ) as world:
+        tokens = set()
+        for job in "abcd":
+            leader = world.active_leader()
+            world.submit(leader, job)
+            world.until(lambda: leader.operation(job))  # noqa: B023 - called at once
+            if leader.effects.token not in tokens:
+                tokens.add(leader.effects.token)
+                world.pause(leader.name, 500 * MILLISECOND)  # The load arrives while its caches are cold.
+            world.advance(0.6)
+        world.settle()
+        assert len(tokens) == leaders
+        assert [each.operation_id for each in world.specs[0].store.operations] == list("abcd")
+        world.check_store()
+
+
+def test_a_successor_that_cannot_commit_its_barrier_does_nothing_and_is_replaced():
+    with World(voters=("n1", "n2", "n3", "n4", "n5")) as world:
+        first = world.active_leader()
+        first.resource.hold_before = True
+        world.submit(first, "a")
+        world.until(lambda: first.resource.held)
+        world.crash(first.name)
+        world.run_until(lambda: any(node.leads for node in world.up()))
+        second = next(node for node in world.up() if node.leads)
+        world.isolate(second.name)
+        third = world.active_leader(other_than=second.name)
+        world.done(third, "a")
+        world.until(lambda: not second.leads)
+        store = world.specs[0].store
+        assert [claim.holder for claim in store.claims] == [first.effects.holder, third.effects.holder]
+        assert [each.token for each in store.operations] == [third.effects.token]
+
+
+def test_a_holder_that_resumes_from_an_old_checkpoint_repeats_nothing_and_fences_its_predecessor():
+    def wait(process, work):
+        task = process.spawn(work)
+        world.until(task.done)
+        return task.result()
+
+    def schedule(leader, end):
+        with database:
+            guard(database, leader.token)
+        jobs = (f"job-{number}" for number in range(int(leader.checkpoint or 0), end))
+        return [answer.replayed for answer in world.done(node, *jobs)]
+
+    with World() as world, closing(sqlite3.connect(":memory:")) as database:
+        node = world.active_leader()
+        first, second = HolderProcess(world, "first"), HolderProcess(world, "second")
+        old = wait(first, first.lead("s", ttl_s=1).acquire())
+        assert schedule(old, 3) == [False] * 3
+        wait(first, old.save(b"1"))
+        first.process.pause()
+        new = wait(second, second.lead("s").acquire())
+        assert schedule(new, 4) == [True, True, False]
+        first.process.resume()
+        with pytest.raises(StaleLeader):
+            schedule(old, 5)
+        with pytest.raises(LeaseLost):
+            wait(first, old.save(b"3"))
+        assert len(world.specs[0].store.operations) == 4
