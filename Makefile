@@ -62,6 +62,7 @@ bench: $(VENV)/runtime.stamp
 	$(PY) -m benchmarks.compare $(ARGS)
 	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
 	$(PY) -m benchmarks.snapshots
+	$(PY) -m benchmarks.leases
 
 coverage: $(VENV)/dev.stamp
 	$(PY) -m coverage run -m pytest $(ARGS)
