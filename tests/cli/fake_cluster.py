@@ -93,7 +93,7 @@ class FakeNode:
     def closed(self, connection: Connection) -> None:
         pass
 
-    def call_status(self) -> dict[str, Any]:
+    def call_status(self, probe: bool = False) -> dict[str, Any]:
         cluster = self.cluster
         leads = cluster.leader == self.node_id
         return {

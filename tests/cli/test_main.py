@@ -28,6 +28,7 @@ from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.proxy.settings import ProxySettings
 
 from ..runtime.test_config import GOOD, LEDGER
+from ..transport.certificates import Pki
 from .directories import make_backup, make_directory
 from .fake_cluster import CLUSTER, FakeCluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json, start
@@ -58,6 +59,7 @@ SPECIFIED = {
     "check live", "check ready", "check lag", "check fences", "check quorum-critical", "cluster events",
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
+    "cert issue", "cert renew", "cert show",
     "debug storage-workload", "debug storage-recover",
     "explain", "completion", "resource release",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
@@ -99,6 +101,10 @@ def scratch(path, tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.Monk
         make_backup(tmp_path / "backup.snapshot", make_directory(tmp_path / "n1"))
     for history in ("history.jsonl", "ledger.jsonl"):
         (tmp_path / history).write_text(json.dumps(read) + "\n")
+    if "cert" in path:
+        pki = Pki(tmp_path / "tls")
+        pki.issue("n1")
+        pki.issue("admin", "operate")
     monkeypatch.chdir(tmp_path)
     payload = '{"account": "alice", "cents": 250}'
     assert run("submit", "ledger", "credit", payload, "--id", "order-1001", "--lane", "alice").exit_code == 0

@@ -217,6 +217,9 @@ LIMITS = {
     ],
     "The client port": [
         ("transport.listener:UNANSWERED_MAX", "Unanswered requests per connection", "BUSY"),
+        ("transport.server:HANDSHAKES_MAX", "Unfinished handshakes", "One is disconnected"),
+        ("transport.tls.server:HANDSHAKE_BYTES_MAX", "TLS handshake, on any port", "Disconnected"),
+        ("transport.tls.server:HANDSHAKE_SHARE", "Share of time for strangers' TLS, per port", "They wait"),
         ("transport.framing:HANDSHAKE_BODY_BYTES_MAX", "Frame before the handshake", "Disconnected"),
         ("transport.framing:BODY_BYTES_MAX", "Frame after the handshake", "The request fails"),
     ],
