@@ -10,7 +10,8 @@ MANUAL_WORDS_MAX = 25_000
 WORDS_MAX = {
     "README.md": 700,
     "docs/why.md": 500,
-    "docs/quickstart.md": 1_000,
+    "docs/quickstart.md": 900,
+    "docs/bulk.md": 300,
     "docs/tls.md": 600,
     "docs/guarantees.md": 1_500,
     "docs/lifecycle.md": 1_200,
