@@ -11,10 +11,7 @@ from pathlib import Path
 
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ..output import Renderer
-from .evidence import Evidence
 from .narrator import Narrator
-from .payments import LEDGER_FILE
-from .proof import prove
 from .scenarios import SCENARIOS
 from .stage import Stage
 
@@ -27,28 +24,29 @@ async def run(
     seed: int,
     keep: Path | None,
     command: Sequence[str] | None = None,
+    *,
+    show_page: bool = False,
 ) -> int:
     """Returns the exit code. ``command`` replaces the command that starts a node."""
-    play, title, verdict = SCENARIOS[scenario]
+    chosen = SCENARIOS[scenario]
     with ExitStack() as stack:
         folder = _folder(keep, stack)
         narrator.commands(
-            f"fencepost demo: {title}",
+            f"fencepost demo: {chosen.title}",
             [(f"{nodes} nodes, seed {seed}", f"in {folder}{'' if keep else ', removed at the end'}")],
         )
-        async with Stage(folder, nodes, seed, narrator, command).running() as stage:
+        async with Stage(folder, nodes, seed, narrator, command).running(chosen.view if show_page else None) as stage:
             with narrator.live(stage.draw):
-                await play(stage)
+                await chosen.play(stage)
         narrator.act("The proof")
-        narrator.say("All nodes have stopped. The checks read only the ledger, the Raft logs and the client's journal.")
-        findings = prove(Evidence.read(folder, stage.cluster.nodes))
+        findings = chosen.prove(stage)
         for finding in findings:
             narrator.finding(finding.claim, finding.problems)
         if failed := sum(not finding.holds for finding in findings):
             stack.pop_all()  # Keep the files for diagnosis.
             narrator.verdict(f"FAILED, {failed} of {len(findings)} checks do not hold", good=False)
         else:
-            narrator.verdict(f"{verdict}, and each payment took effect exactly once (guarantee: fenced)", good=True)
+            narrator.verdict(f"{chosen.verdict}, and {chosen.promise}", good=True)
     kept = bool(keep or failed)
     narrator.commands("Try next", _next_commands(scenario, folder, kept))
     if render.machine:
@@ -79,7 +77,8 @@ def _next_commands(scenario: str, folder: Path, kept: bool) -> list[tuple[str, s
     rows = []
     if kept:
         place = shlex.quote(str(folder))
-        rows.append((f"sqlite3 {place}/{LEDGER_FILE} 'SELECT * FROM fencepost_refusals'", "what the ledger refused"))
+        query, purpose = SCENARIOS[scenario].query
+        rows.append((f"sqlite3 {place}/{query}", purpose))
         rows.append((f"fencepost node start --config {place}/n1.toml", "run a node of this cluster again"))
     else:
         rows.append(("fencepost demo --keep demo", "run it again and keep the ledger and logs"))
@@ -87,6 +86,7 @@ def _next_commands(scenario: str, folder: Path, kept: bool) -> list[tuple[str, s
         rows.append(("fencepost demo --scenario crash-loop", "kill -9 before, after and around a payment"))
     else:
         rows.append(("fencepost demo", "a leader that freezes, and wakes up deposed"))
+    rows.append(("fencepost demo --open", "watch it on the status page"))
     rows.append(("fencepost explain STALE_LEADER", "why the ledger refuses a deposed leader"))
     rows.append(("fencepost cluster init --help", "create your own cluster"))
     return rows

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
 from ...jepsen.cluster.local import Status, until
 from ...raft.core.errors import CheckFailed
 from ..output import token_text
-from .payments import RESOURCE, THINK_S, Payment
+from . import paused_holder
+from .evidence import Evidence
+from .payments import LEDGER_FILE, RESOURCE, THINK_S, Payment
+from .proof import Finding, prove
 from .stage import Stage
 
 WARM_UP = 40
@@ -15,7 +20,7 @@ WARM_UP = 40
 CATCH_TRIES = 5
 
 STAGES = {
-    "detect": "until an election timeout expired",
+    "detect": "until the leader's absence was noticed",
     "elect": "until a majority had voted",
     "catch-up": "until all committed entries were applied",
     "fence": "until the ledger had stored the new token",
@@ -51,6 +56,7 @@ async def stale_leader(stage: Stage) -> None:
         f"payments continue after a gap of {stage.payments.longest_gap_s:.1f} s, which includes that payment's "
         f"built-in delay of {THINK_S} s"
     )
+    await stage.pause()
 
     tell.act("The old leader wakes, and writes")
     tell.say(
@@ -129,6 +135,7 @@ async def partition(stage: Stage) -> None:
         stage.payments.note("recognised", operation_id=payment.operation_id)
         tell.fact(f"{node}'s write came before the new token; the ledger recognised the second attempt as a duplicate")
     await stage.payments.answered_more(10)
+    await stage.pause()
 
     tell.act("The network heals")
     stage.heal(node)
@@ -147,6 +154,7 @@ async def rolling(stage: Stage) -> None:
         stage.payments.reset_gap()
         codes = await stage.stop(node)
         await stage.payments.answered_more(5)
+        await stage.pause()
         status = await stage.cluster.ready()
         stage.start(node)
         await stage.cluster.caught_up(int(status["commit_index"]))
@@ -159,17 +167,47 @@ async def rolling(stage: Stage) -> None:
     await stage.finish()
 
 
+def _prove_payments(stage: Stage) -> list[Finding]:
+    stage.narrator.say(
+        "All nodes have stopped. The checks read only the ledger, the Raft logs and the client's journal."
+    )
+    return prove(Evidence.read(stage.folder, stage.cluster.nodes))
+
+
+class Scenario(NamedTuple):
+    play: Callable[[Stage], Awaitable[None]]
+    title: str
+    verdict: str
+    promise: str = "each payment took effect exactly once (guarantee: fenced)"
+    prove: Callable[[Stage], list[Finding]] = _prove_payments
+    query: tuple[str, str] = (f"{LEDGER_FILE} 'SELECT * FROM fencepost_refusals'", "what the ledger refused")
+    view: str = ""
+    """The URL fragment that ``--open`` shows."""
+
+
 SCENARIOS = {
-    "stale-leader": (
+    "stale-leader": Scenario(
         stale_leader,
         "a frozen leader's late write",
         "a former leader's late write was refused by the ledger",
     ),
-    "crash-loop": (crash_loop, "leaders that crash during a payment", "three leaders were killed during payments"),
-    "partition": (partition, "a partitioned leader", "the majority continued without the leader that was cut off"),
-    "rolling": (rolling, "a restart of every node under load", "every node was restarted under load"),
+    "crash-loop": Scenario(
+        crash_loop, "leaders that crash during a payment", "three leaders were killed during payments"
+    ),
+    "partition": Scenario(
+        partition, "a partitioned leader", "the majority continued without the leader that was cut off"
+    ),
+    "rolling": Scenario(rolling, "a restart of every node under load", "every node was restarted under load"),
+    "paused-holder": Scenario(
+        paused_holder.play,
+        "a worker that pauses past its lease",
+        "a former holder's late write was refused by the database",
+        promise="each invoice number was used exactly once",
+        prove=paused_holder.prove,
+        query=(f"{paused_holder.DATABASE_FILE} 'SELECT * FROM invoices'", "who wrote under which token"),
+        view="#scopes",
+    ),
 }
-"""The function, title and verdict of each."""
 
 
 # -- parts ------------------------------------------------------------------------------------------
@@ -194,6 +232,7 @@ async def _opening(stage: Stage) -> Status:
     stage.payments.begin()
     await stage.payments.answered_more(WARM_UP)
     tell.fact(f"{stage.payments.answered} payments have succeeded, and a client keeps submitting more")
+    await stage.pause()
     return status
 
 
@@ -228,6 +267,7 @@ async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -
     await stage.reached("succeeded", successor["node_id"], payment)
     _tell_election(stage, successor)
     tell.fact(f"{payment.operation_id}: {what}")
+    await stage.pause()
     stage.start(leader["node_id"])
     await stage.cluster.caught_up(int(successor["commit_index"]))
     tell.fact(f"{leader['node_id']} is started again and has caught up")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from ..app import in_background
 from ..output import token_text
 from .narrator import Narrator
 from .payments import DEFINITIONS, LEDGER_FILE, RESOURCE, Payment, Payments
+from .viewer import Viewer
 
 WATCH_S = 0.2
 _STYLES = {"frozen": "cyan", "killed": "red", "cut off": "red", "stopped": "yellow"}
@@ -39,15 +40,29 @@ class Stage:
         self.payments: Payments
         self._conditions = dict.fromkeys(self.cluster.nodes, "starting")
         self._seen: dict[str, Status] = {}
+        self._viewer: Viewer | None = None
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[Stage]:
-        """Start the nodes, and kill any that remain when the block ends."""
-        async with self._network, self.cluster, self.cluster.client() as client:
+    async def running(self, view: str | None = None) -> AsyncIterator[Stage]:
+        """Start the nodes, and kill any that remain when the block ends. Opens ``view`` of the status page, if any."""
+        viewer = self._viewer = None if view is None else Viewer(self.narrator, self._healthy)
+        page = viewer.serving(self.cluster) if viewer else nullcontext()
+        async with page, self._network, self.cluster, self.cluster.client() as client:
             self.start()
             self.payments = Payments(client, self.folder, self.seed)
             async with aclosing(self.payments), in_background(self._watch()):
+                if viewer:
+                    await self.cluster.ready()
+                    await viewer.invite(view or "")
                 yield self
+
+    async def pause(self) -> None:
+        """Give someone who watches the page time to see the current state."""
+        if self._viewer:
+            await self._viewer.pause()
+
+    def _healthy(self) -> list[str]:
+        return [node for node, condition in self._conditions.items() if condition == "running"]
 
     # -- faults -------------------------------------------------------------------------------------
 
@@ -86,6 +101,8 @@ class Stage:
     def _note(self, condition: str, nodes: Iterable[str]) -> None:
         for node in nodes:
             self._conditions[node] = condition
+            if self._viewer and condition != "running":
+                self._viewer.disconnect(node)
 
     # -- observations ---------------------------------------------------------------------------------
 
@@ -138,6 +155,8 @@ class Stage:
     async def finish(self) -> None:
         """Wait for all answers and for every node to catch up, then stop the nodes."""
         await self.payments.finish()
+        if self._viewer:
+            await self._viewer.wait_until_done()
         status = await self.cluster.ready()
         await self.cluster.caught_up(int(status["commit_index"]))
         await self.stop()
@@ -155,7 +174,8 @@ class Stage:
             nodes.add_row(node, condition, role, fence, style=style)
         submitted, answered = self.payments.submitted, self.payments.answered
         bar = ProgressBar(total=max(submitted, 1), completed=answered, width=30)
-        progress.add_row("payments", bar, f"{answered} answered, {submitted - answered} pending")
+        if submitted:
+            progress.add_row("payments", bar, f"{answered} answered, {submitted - answered} pending")
         return Padding(Group(nodes, progress), (1, 0, 0, 3))
 
     async def _watch(self) -> None:
