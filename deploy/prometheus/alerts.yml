@@ -1,0 +1,91 @@
+# Each alert's remedy is in docs/monitoring.md. A job is one cluster.
+groups:
+  - name: fencepost
+    rules:
+      - alert: FencepostNoLeader
+        expr: max by (job) (fencepost_holds_lease or 0 * up{job=~".*fencepost.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "No reachable node of {{ $labels.job }} leads"}
+      - alert: FencepostNodeDown
+        expr: up{job=~".*fencepost.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "Node {{ $labels.instance }} does not answer"}
+      - alert: FencepostPeerDisconnected
+        expr: min by (job, peer) (fencepost_peer_connected) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A node cannot connect to {{ $labels.peer }}"}
+      - alert: FencepostFollowerLagging
+        expr: max by (job, peer) (fencepost_peer_behind_entries) > 10000
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Follower {{ $labels.peer }} is far behind"}
+      - alert: FencepostLeaderFlapping
+        expr: max by (job) (increase(fencepost_leader_changes_total[1h])) > 4
+        labels: {severity: warning}
+        annotations: {summary: "The leader of {{ $labels.job }} keeps changing"}
+      - alert: FencepostStaleWritesRefused
+        expr: sum by (job, resource) (increase(fencepost_stale_refusals_total[1h])) > 3
+        labels: {severity: warning}
+        annotations: {summary: "Resource {{ $labels.resource }} keeps refusing deposed leaders"}
+      - alert: FencepostClockSkew
+        expr: max by (job, peer) (abs(fencepost_clock_skew_seconds)) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The clock of {{ $labels.peer }} disagrees with the majority"}
+      - alert: FencepostDiskLow
+        expr: fencepost_disk_low == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "Node {{ $labels.instance }} is low on disk space"}
+      - alert: FencepostResourceInactive
+        expr: max by (job, resource) (fencepost_resource_activation{state="active"}) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "Nothing is executed at {{ $labels.resource }}"}
+      - alert: FencepostCommandsInDoubt
+        expr: max by (job, resource) (fencepost_commands{state="in-doubt"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Commands for {{ $labels.resource }} may or may not have taken effect"}
+      - alert: FencepostDeadLetters
+        expr: max by (job, resource) (fencepost_commands{state="dead"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Resource {{ $labels.resource }} has dead letters"}
+      - alert: FencepostCommandsDelayed
+        expr: min by (job, resource) (fencepost_oldest_pending_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A command for {{ $labels.resource }} has been pending for over ten minutes"}
+      - alert: FencepostCertificateExpiring
+        expr: fencepost_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A certificate of {{ $labels.instance }} expires within 30 days"}
+      - alert: FencepostLeasesExpiring
+        expr: sum by (job) (increase(fencepost_lease_events_total{event="expired"}[15m])) > 3
+        labels: {severity: warning}
+        annotations: {summary: "Holders of scopes in {{ $labels.job }} keep losing their leases"}
+      - alert: FencepostLeasesRefused
+        expr: sum by (job) (increase(fencepost_lease_events_total{event="refused"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Cluster {{ $labels.job }} keeps refusing leases"}
+      - alert: FencepostSourceDown
+        expr: max by (job, source) (fencepost_source_up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "Source {{ $labels.source }} cannot be read"}
+      - alert: FencepostSourceRowsRefused
+        expr: max by (job, source) (fencepost_source_refused_rows) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Refused rows block lanes of source {{ $labels.source }}"}
+      - alert: FencepostSourceDelayed
+        expr: max by (job, source) (fencepost_source_oldest_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A row of source {{ $labels.source }} has waited for over five minutes"}

@@ -1,0 +1,36 @@
+"""The contents of deploy/."""
+
+import json
+import shutil
+import subprocess
+
+import pytest
+import yaml
+
+from ..house.tree import ROOT
+
+DEPLOY = ROOT / "deploy"
+UNIT = DEPLOY / "systemd/fencepost@.service"
+
+
+def documents(name):
+    return list(yaml.safe_load_all((DEPLOY / name).read_text()))
+
+
+def alerts():
+    rules = documents("prometheus/alerts.yml")[0]["groups"][0]["rules"]
+    return {rule["alert"].removeprefix("Fencepost"): rule["expr"] for rule in rules}
+
+
+def dashboard_queries():
+    panels = json.loads((DEPLOY / "grafana/dashboard.json").read_text())["panels"]
+    return [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel.get("targets", ())]
+
+
+def tool(name, *arguments, **options):
+    """The output of a program that must succeed."""
+    if not shutil.which(name):
+        pytest.skip(f"{name} is not installed")
+    ran = subprocess.run([name, *arguments], capture_output=True, text=True, check=False, **options)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return ran.stdout + ran.stderr

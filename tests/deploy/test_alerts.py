@@ -1,0 +1,74 @@
+import json
+import re
+
+import pytest
+
+from ..house.tree import ROOT
+from .files import DEPLOY, alerts, dashboard_queries, tool
+
+# For each alert: a series, its values per minute with at most a harmless blip, and its values in trouble.
+SERIES = {
+    "NoLeader": ("holds_lease", "1x19 0", "0x20"),
+    "NodeDown": ("up", "1x18 0 0", "0x20"),
+    "PeerDisconnected": ("peer_connected", "1x18 0 0", "0x20"),
+    "FollowerLagging": ("peer_behind_entries", "500x19 50000", "50000x20"),
+    "LeaderFlapping": ("leader_changes_total", "9x10 10 11 12x7", "0+1x20"),
+    "StaleWritesRefused": ("stale_refusals_total", "9x10 10x9", "0+1x20"),
+    "ClockSkew": ("clock_skew_seconds", "1x20", "-9x20"),
+    "DiskLow": ("disk_low", "0x20", "1x20"),
+    "ResourceInactive": ('resource_activation state="active"', "1x19 0", "0x20"),
+    "CommandsInDoubt": ('commands state="in-doubt"', "0x19 1", "1x20"),
+    "DeadLetters": ('commands state="dead"', "0x20", "1x20"),
+    "CommandsDelayed": ("oldest_pending_seconds", "30x20", "0+60x20"),
+    "CertificateExpiring": ("certificate_expiry_timestamp_seconds", f"{31 * 86400}x20", f"{30 * 86400}x20"),
+    "LeasesExpiring": ('lease_events_total event="expired"', "9x10 10x9", "0+1x20"),
+    "LeasesRefused": ('lease_events_total event="refused"', "0x18 50 50", "0+1x20"),
+    "SourceDown": ("source_up", "1x19 0", "0x20"),
+    "SourceRowsRefused": ("source_refused_rows", "0x20", "1x20"),
+    "SourceDelayed": ("source_oldest_seconds", "5x20", "0+60x20"),
+}
+
+
+def series(selector, values, instance="n1", job="fencepost"):
+    name, _, labels = selector.partition(" ")
+    name = name if name == "up" else f"fencepost_{name}"
+    return {"series": f'{name}{{job="{job}",instance="{instance}",{labels}}}', "values": values}
+
+
+def case(inputs, *firing):
+    samples = [{"labels": f'{{alertname="Fencepost{name}"}}', "value": 1} for name in firing]
+    check = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": samples}
+    return {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+
+
+def test_every_alert_has_a_remedy():
+    section = (ROOT / "docs/monitoring.md").read_text().split("## Alerts")[1].split("\n## ")[0]
+    assert re.findall(r"^\| `(\w+)` \| \S", section, re.MULTILINE) == list(alerts())
+
+
+@pytest.mark.endure
+def test_each_alert_fires_for_its_own_trouble_only(tmp_path):
+    bystanders = [
+        series("holds_lease", "0x20", instance="n2"),
+        series('resource_activation state="active"', "0x20", instance="n2"),
+        series('commands state="succeeded"', "9x20"),
+        series("holds_lease", "1x20", job="fencepost-staging"),
+        series("up", "0x20", job="postgres"),
+    ]
+
+    def cluster(trouble):
+        return bystanders + [series(each, bad if name == trouble else ok) for name, (each, ok, bad) in SERIES.items()]
+
+    cases = [case(cluster(name), name) for name in alerts()]
+    cases += [case(cluster(None)), case([series("up", "0x20")], "NoLeader", "NodeDown")]
+    path = tmp_path / "tests.yml"
+    path.write_text(json.dumps({"rule_files": [str(DEPLOY / "prometheus/alerts.yml")], "tests": cases}))
+    tool("promtool", "test", "rules", path)
+
+
+@pytest.mark.endure
+def test_prometheus_accepts_the_configuration_the_rules_and_the_dashboard_queries(tmp_path):
+    rules = [{"record": f"query{number}", "expr": query} for number, query in enumerate(dashboard_queries())]
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    tool("promtool", "check", "rules", DEPLOY / "prometheus/alerts.yml", tmp_path / "rules.yml")
+    tool("promtool", "check", "config", "--syntax-only", DEPLOY / "prometheus/prometheus.yml")

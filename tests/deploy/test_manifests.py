@@ -1,0 +1,147 @@
+"""Follows deploy/README.md without a container engine: each node gets a network namespace and its mounted files."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import ssl
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+import httpx
+import pytest
+
+from ..cli.running import environment
+from ..cluster.support import LEDGER
+from ..own_network import in_own_network
+from ..waiting import eventually
+from .files import DEPLOY, UNIT, documents, tool
+
+pytestmark = pytest.mark.endure
+
+JOIN_NETWORK = """
+ip link add eth0 type veth peer name port{number} netns {pid}
+nsenter --target {pid} --net ip link set port{number} master switch up
+ip address add 10.0.0.{number}/24 dev eth0; ip link set eth0 up; ip link set lo up
+exec "$@"
+"""
+WITH_HOSTS = ("unshare", "--mount", "sh", "-ec", 'mount --bind hosts /etc/hosts; exec "$@"', "sh")
+
+
+class Host(NamedTuple):
+    name: str
+    command: list
+    variables: dict
+    files: dict
+    probes: tuple = ()
+    health_check: tuple = ()
+
+
+def entry_point():
+    return json.loads(re.search(r"^ENTRYPOINT (.*)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE)[1])
+
+
+def expand(line):
+    return tool("bash", "-c", f"echo {line}").split()
+
+
+def systemd(steps):
+    for node in ("n1", "n2", "n3"):
+        unit = UNIT.read_text().replace("%i", node).replace("/opt/fencepost", sys.prefix)
+        installs = re.findall(r"^install .* -t (\S+) (.*)", steps.replace("n1", node), re.MULTILINE)
+        files = {f"{folder}/{Path(file).name}": file for folder, names in installs for file in expand(names)}
+        variables = dict(re.findall(r"^Environment=(\w+)=(.*)", unit, re.MULTILINE))
+        yield Host(node, shlex.split(re.search(r"ExecStart=(.*)", unit)[1]), variables, files)
+
+
+def compose(steps):
+    for name, service in documents("compose.yaml")[0]["services"].items():
+        if "profiles" not in service:
+            files = {each.split(":")[1]: each.split(":")[0] for each in service["volumes"] if each.startswith(".")}
+            check = service["healthcheck"]["test"][1:]
+            yield Host(name, entry_point() + service["command"], service["environment"], files, health_check=check)
+
+
+def kubernetes(steps):
+    stateful_set = documents("kubernetes/fencepost.yaml")[-1]
+    metadata, spec = stateful_set["metadata"], stateful_set["spec"]
+    (container,) = spec["template"]["spec"]["containers"]
+    mount = next(each["mountPath"] for each in container["volumeMounts"] if each["name"] == "config")
+    files = {f"{mount}/{Path(file).name}": file for file in expand(" ".join(re.findall(r"--from-file=(\S+)", steps)))}
+    ports = {each["name"]: each["containerPort"] for each in container["ports"]}
+    probes = [container[key]["httpGet"] for key in ("startupProbe", "livenessProbe", "readinessProbe")]
+    urls = [f"{each['scheme']}://{{}}:{ports[each['port']]}{each['path']}" for each in probes]
+    for number in range(spec["replicas"]):
+        pod = f"{metadata['name']}-{number}"
+        own = json.loads(json.dumps(container).replace("$(POD)", pod))
+        variables = {each["name"]: each.get("value", pod) for each in own["env"]}
+        name = f"{pod}.{spec['serviceName']}.{metadata['namespace']}.svc"
+        yield Host(name, entry_point() + own["args"], variables, files, urls)
+
+
+def start(host, number, env, stack):
+    """Returns the command that runs the host's health check."""
+
+    def rooted(text):
+        return re.sub(r"/(etc|var/lib)/fencepost", rf"{Path.cwd()}/{host.name}\g<0>", text)
+
+    Path(rooted("/var/lib/fencepost")).mkdir(parents=True)
+    for target, source in host.files.items():
+        assert Path(source).name not in ("ca.key", "admin.key")
+        Path(rooted(target)).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(source, rooted(target))
+    network = ("unshare", "--net", "sh", "-ec", JOIN_NETWORK.format(number=number, pid=os.getpid()), "sh")
+    variables = env | {name: rooted(value) for name, value in host.variables.items()}
+    node = stack.enter_context(subprocess.Popen([*WITH_HOSTS, *network, *map(rooted, host.command)], env=variables))
+    stack.callback(node.kill)
+    return ["nsenter", "--target", str(node.pid), "--net", *map(rooted, host.health_check or ["true"])]
+
+
+@pytest.mark.parametrize(("title", "read"), [("systemd", systemd), ("Compose", compose), ("Kubernetes", kubernetes)])
+def test_the_setup_forms_a_cluster_that_refuses_strangers(request, tmp_path, monkeypatch, title, read):
+    if not in_own_network(request):
+        return
+    monkeypatch.chdir(tmp_path)
+    env = environment() | {"PATH": f"{sys.prefix}/bin:{os.environ['PATH']}"}
+    steps = (DEPLOY / "README.md").read_text().split(f"## {title}\n")[1].split("\n## ")[0].replace("\\\n", "")
+    Path("resources.toml").write_text(LEDGER.replace("ledger.db", str(tmp_path / "ledger.db")))
+    tool("bash", "-ec", "\n".join(re.findall(r"^fencepost .*", steps, re.MULTILINE)), env=env)
+    hosts = {f"10.0.0.{number}": host for number, host in enumerate(read(steps), 1)}
+    Path("hosts").write_text("".join(f"{address} {host.name}\n" for address, host in hosts.items()))
+    tool("sh", "-ec", "ip link add switch up type bridge; ip address add 10.0.0.254/24 dev switch")
+
+    def client(*identity):
+        context = ssl.create_default_context(cafile="cluster/tls/ca.crt")
+        context.check_hostname = False
+        if identity:
+            context.load_cert_chain(*identity)
+        transport = httpx.HTTPTransport(verify=context, retries=6)
+        return stack.enter_context(httpx.Client(transport=transport, timeout=60))
+
+    with ExitStack() as stack:
+        checks = [start(host, number, env, stack) for number, host in enumerate(hosts.values(), 1)]
+        stranger, admin = client(), client("cluster/tls/admin.crt", "cluster/tls/admin.key")
+        for (address, host), check in zip(hosts.items(), checks, strict=True):
+            base = f"https://{address}:7201"
+            for url in [f"{base}/readyz", *(probe.format(address) for probe in host.probes)]:
+                eventually(lambda url=url: stranger.get(url).is_success, within_s=60, what=url)
+            tool(*check, env=env)
+            assert stranger.get(f"{base}/v1/cluster").status_code == 401
+            assert admin.get(f"{base}/v1/commands").status_code == 200  # Followers must find the leader for this.
+            assert list(Path(host.name, "var/lib/fencepost").glob("*/identity"))
+        submit = ("fencepost", "submit", "ledger", "credit", '{"cents": 1}', "--context", "cluster/fencepost.toml")
+        assert "succeeded" in tool(*WITH_HOSTS, *submit, env=env)
+
+
+def test_the_kubernetes_objects_match_the_schema():
+    tool(f"{sys.prefix}/bin/kubernetes-validate", "--strict", DEPLOY / "kubernetes/fencepost.yaml")
+
+
+def test_compose_accepts_its_file():
+    if tool("docker-compose", "version", "--short").startswith("1."):
+        pytest.skip("needs Compose 2")
+    tool("docker-compose", "--file", DEPLOY / "compose.yaml", "config", env=os.environ | {"HOST_UID": "1000"})
