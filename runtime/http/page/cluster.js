@@ -6,9 +6,10 @@ import {
   badge, code, count, duration, empty, facts, h, href, link, muted, plural, section, shorten, sum, table, token,
 } from "./dom.js";
 import { lag } from "./health.js";
-import { leaderships, loadEvents, recentEvents } from "./timeline.js";
+import { lanes, leaderships, loadEvents, recentEvents } from "./timeline.js";
 
 const SAMPLES_KEPT = 120;
+const MODES = { observe: "counts writes without a token", enforce: "refuses writes without a token" };
 const samples = [];
 
 /** Records one refresh for the sparklines. */
@@ -30,7 +31,8 @@ export const clusterView = {
       figure("Pending", "pending", { state: "pending" }),
       figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
       figure("Dead letters", "dead", { state: "dead" }, "bad")),
-    section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster)))),
+    section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster))),
+      events && lanes(cluster, events)),
     section("Resources", resources(cluster, events?.activations ?? [])),
     sources(named(cluster.best.sources ?? {})),
     events && [leaderships(cluster, events), recentEvents(events)],
@@ -42,12 +44,12 @@ const named = (object) => Object.entries(object).map(([name, each]) => ({ ...eac
 function verdict({ leader, best, up, tone, verdict, findings, stale }) {
   const voters = up.filter((node) => best.voters.includes(node.node_id)).length;
   const majority = Math.floor(best.voters.length / 2) + 1;
-  let summary = "Nothing can be committed until one is elected.";
-  if (best.leader) summary = `${best.leader} ${leader ? "leads" : "was last known to lead"} in term ${best.term}.`;
+  let summary = "No reachable node can commit";
+  if (best.leader) summary = `${best.leader} ${leader ? "leads" : "was last known to lead"} in term ${best.term}`;
   return h(`div.card.verdict.${tone}`,
     h("h1", { "aria-live": "polite" }, stale ? `Last seen: ${verdict.toLowerCase()}` : verdict),
-    h("p.muted", `${summary} ${voters} of ${plural(best.voters.length, "voter")} reachable, ${majority} needed.`),
-    findings.length > 0 && h("ul", findings.map((finding) => h("li", finding))));
+    h("p.muted", `${summary} · ${voters} of ${plural(best.voters.length, "voter")} reachable, ${majority} needed`),
+    findings.length > 0 && h("ul", findings.map((finding) => finding.cloneNode(true))));
 }
 
 function figure(label, field, filters, tone = "") {
@@ -97,7 +99,7 @@ function resources({ best, up }, activations) {
   return table(rows, {
     "Resource.wide": (row) => [link(row.name, "commands", { resource: row.name }), " ", muted(row.kind)],
     State: (row) => stateBadge(row.activation),
-    Guarantee: (row) => [row.guarantee, row.fence_mode && muted(` · ${row.fence_mode.mode}`)],
+    Guarantee: (row) => [row.guarantee, h("small", MODES[row.fence_mode?.mode])],
     Fence: (row) => {
       const claim = row.guarantee === "fenced" && activations.findLast((each) => each.resource === row.name);
       return claim ? [code(token(claim.token)), muted(` by ${claim.holder.split("/")[0]}`)] : muted("–");

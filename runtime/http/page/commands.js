@@ -142,7 +142,7 @@ function actions(cluster, { id, state, may_have_been_applied: unsure }) {
     }),
     dead && request("Discard", "It becomes failed and will never be executed. This cannot be undone."),
     (dead || state === "in-doubt" || (active && unsure)) && request("Resolve",
-      "This records what you found at the resource, and executes nothing. A wrong answer can lose or repeat the effect.", {
+      "This records what you found, and executes nothing. A wrong answer can lose or repeat the effect.", {
         fields: () => [
           finding("done", "It took effect: mark it as succeeded"),
           !dead && finding("failed", "It did not take effect: make it a dead letter"),

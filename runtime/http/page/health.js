@@ -1,6 +1,6 @@
 // What the nodes' statuses add up to: the leader, and everything that needs attention.
 
-import { code, commandLink, count, duration, link, plural, shorten } from "./dom.js";
+import { code, commandLink, count, duration, h, link, plural, shorten } from "./dom.js";
 
 const LAG_ENTRIES_MAX = 10000;
 const BLOCKED_BECAUSE = {
@@ -17,7 +17,9 @@ export function assess(body) {
   const up = nodes.filter((node) => !node.error).sort((a, b) => b.term - a.term || b.applied_index - a.applied_index);
   const leader = up.find((node) => node.confirmed && node.term === up[0].term);
   const cluster = { ...body, nodes, up, leader, best: leader ?? up[0] };
-  const findings = [...nodeFindings(cluster), ...resourceFindings(cluster), ...sourceFindings(cluster)];
+  const findings = [...nodeFindings(cluster), ...resourceFindings(cluster), ...sourceFindings(cluster)]
+    // Copies, because findings share elements and an element has one parent.
+    .map((parts) => h("li", parts).cloneNode(true));
   let [tone, verdict] = findings.length ? ["warn", "Needs attention"] : ["good", "Healthy"];
   if (!leader) [tone, verdict] = ["bad", cluster.best.leader ? "Leader unconfirmed" : "No leader"];
   return { ...cluster, findings, tone, verdict, consistency: leader ? null : "stale" };
@@ -37,7 +39,9 @@ function* nodeFindings(cluster) {
     if (lag(node, cluster) > LAG_ENTRIES_MAX) yield [name, ` is ${count(lag(node, cluster))} entries behind.`];
     for (const warning of node.tls?.warnings ?? []) yield [name, ": ", warning];
     if (node.disk.low) yield [name, " is low on disk space."];
-    if (node.state_digest?.differences) yield [name, " reports diverged state: ", code("fencepost explain STATE_DIVERGED")];
+    if (node.state_digest?.differences) {
+      yield ["The state of ", name, " differs from another node's: ", code("fencepost explain STATE_DIVERGED")];
+    }
   }
   for (const node of best.clock?.skewed ?? []) {
     yield ["The clock of ", code(node), ` is off by ${duration(Math.abs(best.clock.skew_s[node]))}.`];
@@ -57,12 +61,13 @@ function* resourceFindings({ leader, best }) {
     if (each.dead) yield [name, " has ", list("dead", plural(each.dead, "dead letter")), "."];
     for (const lane of each.blocked_lanes?.lanes.slice(0, 3) ?? []) {
       const reason = BLOCKED_BECAUSE[lane.reason] ?? lane.reason;
-      yield [name, " lane ", code(lane.lane), ` has ${count(lane.waiting)} waiting: `, commandLink(lane.id), ` ${reason}.`];
+      const waiting = ` has ${count(lane.waiting)} waiting: `;
+      yield [name, " lane ", code(lane.lane), waiting, commandLink(lane.id), ` ${reason}.`];
     }
     if (each.blocked_lanes?.count > 3) yield [name, ` has ${count(each.blocked_lanes.count)} blocked lanes in all.`];
   }
   for (const [resource, waiting] of Object.entries(best.undefined ?? {})) {
-    yield [code(resource), " is not defined, and has ", link(plural(waiting, "command"), "commands", { resource }), "."];
+    yield [code(resource), " is undefined but has ", link(plural(waiting, "command"), "commands", { resource }), "."];
   }
 }
 

@@ -61,7 +61,7 @@ function refresh() {
 function render() {
   const state = denied() ? "Sign in" : failure ? "Disconnected" : cluster?.verdict ?? "Connecting";
   document.title = `${state} · ${cluster?.cluster_id ?? "fencepost"}`;
-  main.classList.toggle("stale", Boolean(cluster?.stale));
+  main.classList.toggle("stale", Boolean(cluster?.stale || (route.error && route.data)));
   for (const tab of document.querySelectorAll("nav a")) {
     tab.ariaCurrent = tab.hash.startsWith(`#${route.name}`) ? "page" : null;
   }
@@ -90,11 +90,13 @@ function session(state) {
 function connection() {
   if (failure) {
     return h("p.notice.bad", h("b", "Disconnected: "), `${failure.message}. `,
-      cluster && ["This is the state at ", time(cluster.received * 1e6), ". "], "Retrying; other nodes may still be up.");
+      cluster && ["This is the state at ", time(cluster.received * 1e6), ". "],
+      "Retrying; other nodes may still be up.");
   }
-  if (route.error) return problem(route.error);
-  return cluster && !cluster.leader && route.name !== "cluster"
-    && h("p.notice.warn", `No leader is confirmed. This is what ${cluster.node} knows, which may be out of date.`);
+  if (!cluster || cluster.leader || route.name === "cluster") return route.error && problem(route.error);
+  // A node that may have missed a revocation shows credential holders only its status.
+  return h("p.notice.warn", "No leader is confirmed. ", route.data && !route.error
+    ? `This is what ${cluster.node} knows, which may be out of date.` : "This view resumes when there is one.");
 }
 
 function signIn() {
@@ -107,7 +109,8 @@ function signIn() {
     h("h1", "Sign in"),
     h("label", "Token", h("input", field)),
     h("button.primary", "Sign in"),
-    h("p.muted", "Create a token with ", code("fencepost token create NAME --role read"), ". It is kept until you close this tab. ",
+    h("p.muted", "Create a token with ", code("fencepost token create NAME --role read"),
+      ". It is kept until you close this tab. ",
       "To use a client certificate instead, import it into your browser and restart the browser."),
     (credential.get() || failure.status === 403) && problem(failure));
 }

@@ -6,12 +6,12 @@ import { badge, code, commandLink, duration, empty, h, muted, section, sum, tabl
 const ROWS_SHOWN = 6;
 const EVENTS_AGE_MAX_MS = 10000;
 const STAGES = {
-  detect: "until an election timeout expired",
+  detect: "until the election began",
   elect: "until a majority had voted",
   "catch-up": "until all committed entries were applied",
   fence: "until the resources had stored the new token",
   reconcile: "until unfinished commands were taken over",
-  "first-effect": "until the first effect, including any time without commands",
+  "first-effect": "until the first effect had succeeded",
 };
 let cached = {};
 
@@ -25,28 +25,31 @@ export async function loadEvents({ up }) {
   return cached.events;
 }
 
-export function leaderships(cluster, { elections, happened }) {
-  // An election is recorded again after its first effect, with one more stage.
-  const byToken = new Map();
-  for (const each of elections) {
-    byToken.set(token(each.token), { ...(byToken.get(token(each.token)) ?? each), stages: each.stages });
-  }
-  if (!byToken.size) return section("Leaderships", empty("No election has been recorded yet."));
-  const now = Math.max(cluster.received * 1e6, elections.at(-1).time_ns);
-  const terms = [...byToken.values()].map((each, at, all) => {
+/** The leaderships with their start and end, newest first. */
+function termsOf(cluster, { elections, activations, happened }) {
+  // An election's record is replaced at its first effect, which can be long after its first activation.
+  const started = elections.map((each) =>
+    ({ ...each, time_ns: (activations.find((other) => token(other.token) === token(each.token)) ?? each).time_ns }));
+  return started.map((each, at) => {
     const isOwn = (node, term) => node === each.node && String(term) === each.token.term;
     const stop = happened.find((event) => event.event === "stopped-leading" && isOwn(event.node, event.term));
-    const next = all[at + 1];
-    const end = Math.min(stop?.time_ns ?? now, next ? next.time_ns - sum(outage(next), "seconds") * 1e9 : now);
+    const next = started[at + 1];
+    const replaced = next ? next.time_ns - sum(outage(next), "seconds") * 1e9 : cluster.received * 1e6;
+    const end = Math.max(each.time_ns, Math.min(stop?.time_ns ?? Infinity, replaced));
     const current = isOwn(cluster.leader?.node_id, cluster.leader?.term);
-    return { ...each, current, end: Math.max(end, each.time_ns), endKnown: Boolean(stop || next), reason: stop?.reason };
+    return { ...each, end, current, ended: Boolean(stop || next) };
   }).reverse();
+}
+
+export function leaderships(cluster, events) {
+  const terms = termsOf(cluster, events);
+  if (!terms.length) return section("Leaderships", empty("No election has been recorded yet."));
   const longest = Math.max(...terms.map((each) => sum(outage(each), "seconds")));
-  return section("Leaderships", lanes(cluster, terms.slice(0, ROWS_SHOWN), now), folded(terms, {
-    Leader: (row) => [h("b", row.node), " ", code(token(row.token))],
+  return section("Leaderships", folded(terms, {
+    Leader: (row) => [h("b", row.node), muted(` term\u00a0${row.token.term}`)],
     Since: (row) => time(row.time_ns),
     Lasted: (row) => row.current ? badge("current", "accent")
-      : [row.endKnown ? duration((row.end - row.time_ns) / 1e9) : "unknown", row.reason && h("small", row.reason)],
+      : row.ended ? duration((row.end - row.time_ns) / 1e9) : "unknown",
     "Election.number": (row) => duration(sum(outage(row), "seconds")),
     "Stages.wide": (row) => [
       h("div.bar", outage(row).map((each) =>
@@ -60,7 +63,10 @@ export function leaderships(cluster, { elections, happened }) {
 /** The stages during which nothing could be executed. */
 const outage = (election) => election.stages.filter((each) => each.stage !== "first-effect");
 
-function lanes(cluster, terms, now) {
+export function lanes(cluster, events) {
+  const terms = termsOf(cluster, events).slice(0, ROWS_SHOWN);
+  if (!terms.length) return null;
+  const now = Math.max(cluster.received * 1e6, terms[0].end);
   const start = terms.at(-1).time_ns;
   const percent = (span) => `${(100 * span) / (now - start || 1)}%`;
   const span = (term) => h(`span.${term.current ? "current" : ""}`,
