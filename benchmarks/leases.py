@@ -6,7 +6,8 @@ survival  Holds many leases, kills the leader and waits longer than their TTL. M
           node's resident set, so it includes the log's cache and the allocator's slack.
 herd      Queues contenders from 50 clients for one scope, and counts whom a release wakes.
 rate      64 workers each acquire and release their own scope with client.lead(). h2load drives etcd with its cheapest
-          equivalent: create-if-absent under a shared lease, then delete. The best of three shapes counts.
+          equivalent: create-if-absent under a shared lease, then delete. Each system's best shape counts: one or
+          two connections for fencepost, one or 64 for etcd.
 
 Fails if a lease is lost or a release wakes more than one contender, but not by a rate or a size.
 """
@@ -49,6 +50,7 @@ async def running(http: dict[str, str] | None = None) -> AsyncIterator[tuple[Loc
                 if http:
                     cluster.environment["FENCEPOST_NODE_HTTP"] = http[node]
                 cluster.start(node)
+            await cluster.leader()
             async with client.lead("warm-up", timeout_s=60) as leader:
                 await cluster.caught_up(leader.token.index)
             yield cluster, client
@@ -118,19 +120,22 @@ async def herd(count: int) -> dict[str, Any]:
 
 
 async def fencepost_rate(seconds: float) -> float:
-    async def work(scope: str) -> int:
+    async def work(client: Client, scope: str, until_s: float) -> int:
         indexes = []
-        while time.perf_counter() < began + seconds:
+        while time.perf_counter() < until_s:
             async with client.lead(scope) as leader:
                 indexes.append(leader.token.index)
         if indexes != sorted(set(indexes)):
             raise RuntimeError(f"the tokens of {scope} did not rise")
         return len(indexes)
 
-    async with running() as (_, client):
+    async def drive(*clients: Client) -> float:
         began = time.perf_counter()
-        counts = await asyncio.gather(*(work(f"scope-{number}") for number in range(SCOPES)))
-        return sum(counts) / (time.perf_counter() - began)
+        workers = (work(clients[n % len(clients)], f"scope-{n}", began + seconds) for n in range(SCOPES))
+        return sum(await asyncio.gather(*workers)) / (time.perf_counter() - began)
+
+    async with running() as (cluster, one), cluster.client() as two:
+        return max(await drive(one), await drive(one, two))
 
 
 def toggle_request(key: bytes) -> bytes:
@@ -195,7 +200,7 @@ def main() -> int:
     parser.add_argument("--leases", type=int, default=100_000)
     parser.add_argument("--ttl", type=float, default=30.0)
     parser.add_argument("--contenders", type=int, default=5000)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each rate measurement")
+    parser.add_argument("--seconds", type=float, default=1.5, help="of each rate measurement")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     asked = parser.parse_args()

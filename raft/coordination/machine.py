@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from ..core.entry import Entry
@@ -12,7 +12,7 @@ from .codec import Change, Checkpoint, Expire, Grant, Resign, Revoke, decode
 from .state import Lease, State
 
 
-class Changed(NamedTuple):
+class Changed(Struct, frozen=True, gc=False):
     """The result of an entry that was accepted."""
 
     created: Lease | None = None
@@ -37,9 +37,9 @@ class CoordinationMachine:
         lease = self.state.leases.get(change.key)
         if lease is None:
             return self._create(change, entry) if isinstance(change, Grant) else None
+        if type(change) is Revoke:  # The common case, and a class pattern is slow.
+            return self._remove(lease, change, entry)
         match change:
-            case Revoke():
-                return self._remove(lease, change, entry)
             case Expire() if change.created == lease.created and change.term == entry.term:
                 return self._remove(lease, change, entry)
             case Resign() if lease.token and change.token == lease.token:

@@ -85,4 +85,4 @@ def checked_name(what: str, name: object) -> str:
     """Raises :class:`CommandInvalid` unless ``name`` can name a scope or a holder."""
     if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
         raise CommandInvalid(f"a {what} is a printable string of 1 to {NAME_BYTES_MAX} bytes, not {name!r:.60}")
-    return str.__str__(name)  # The plain value of a subclass, such as an enum member.
+    return name if type(name) is str else str.__str__(name)  # The plain value of, say, an enum member.

@@ -28,8 +28,12 @@ class Timetable(Generic[K]):
         return self._at.get(key)
 
     def set(self, key: K, at_ns: int) -> None:
-        self.discard(key)
-        self._at[key] = at_ns = at_ns + -at_ns % self._step_ns
+        at_ns += -at_ns % self._step_ns
+        if key in self._at:
+            if self._at[key] == at_ns:
+                return
+            self.discard(key)
+        self._at[key] = at_ns
         slot = self._slots.get(at_ns)
         if slot is None:
             slot = self._slots[at_ns] = {}

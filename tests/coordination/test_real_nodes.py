@@ -79,7 +79,7 @@ async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thre
 @pytest.mark.parametrize(
     "options",
     [
-        *({"scope": scope} for scope in ("", "a\n", "é" * 101, "\ud800", 7)),
+        *({"scope": scope} for scope in ("", "a\n", "é" * 101, "\ud800", 7, [])),
         *({"ttl_s": ttl_s} for ttl_s in (0.99, 3601, float("nan"), "10s")),
         *({"margin_s": 0}, {"margin_s": 5.1}, {"timeout_s": -1}, {"holder": "\x1b[2J"}),
     ],

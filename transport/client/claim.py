@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 from ...raft.coordination.protocol import TTL_MAX_S, TTL_MIN_S, checked_name
@@ -19,6 +20,8 @@ DRIFT = 0.01
 
 
 class LeaseState(StrEnum):
+    """What the holder of a scope may assume."""
+
     HELD = "held"
     JEOPARDY = "jeopardy"
     """Renewals are overdue: start no new work."""
@@ -38,13 +41,21 @@ class Terms(NamedTuple):
 
 def terms_of(scope: str, ttl_s: float, margin_s: float | None, holder: str, timeout_s: float | None) -> Terms:
     """Raises :class:`CommandInvalid`."""
+    try:
+        return _terms(scope, ttl_s, margin_s, holder, timeout_s, os.getpid())
+    except TypeError as error:
+        raise CommandInvalid(f"scope and holder are strings, and times are numbers: {error}") from error
+
+
+@lru_cache(maxsize=1024)
+def _terms(scope: str, ttl_s: float, margin_s: float | None, holder: str, timeout_s: float | None, pid: int) -> Terms:
     _check_seconds("ttl_s", ttl_s, TTL_MIN_S, TTL_MAX_S)
     margin_s = ttl_s / 5 if margin_s is None else margin_s
     _check_seconds("margin_s", margin_s, ttl_s * 2 * DRIFT, ttl_s / 2)
     if timeout_s is not None:
         _check_seconds("timeout_s", timeout_s, 0, float("inf"))
     scope = checked_name("scope", scope)
-    holder = checked_name("holder", holder or f"{socket.gethostname()}:{os.getpid()}")
+    holder = checked_name("holder", holder or f"{socket.gethostname()}:{pid}")
     return Terms(scope, holder, round(ttl_s * 1000), margin_s, timeout_s, int((ttl_s - margin_s) * 1e9))
 
 

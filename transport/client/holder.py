@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from ...raft.coordination.protocol import CHECKPOINT_BYTES_MAX
@@ -31,7 +32,8 @@ class Holding:
     @property
     def token(self) -> ScopeToken:
         """Pass it to a guard with every write: a process can pause between reading ``state`` and writing."""
-        return ScopeToken.parse(self.cluster_id, self.scope, self._claim.token)
+        incarnation, index = self._claim.token.split(".")
+        return ScopeToken(self.cluster_id, self.scope, int(incarnation), int(index))
 
     @property
     def checkpoint(self) -> bytes:
@@ -117,7 +119,7 @@ class Campaign:
         session, terms = self._session(), self._terms
         claim = session.request(terms)
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with nullcontext() if self._timeout_s is None else asyncio.timeout(self._timeout_s):
                 while True:
                     if not claim.token and not claim.lost:
                         await claim.changed()
@@ -125,7 +127,7 @@ class Campaign:
                         raise claim.refusal
                     if claim.token and claim.state(session.now_ns()) is not LeaseState.LOST:
                         return Leader(session, claim)
-                    if terms.timeout_s == 0:
+                    if terms.timeout_s == 0 and not claim.queued:
                         raise self._held()
                     await session.release(claim)  # It expired before it was used: queue again.
                     claim = session.request(terms)

@@ -72,9 +72,8 @@ class HolderCalls:
             raise Busy(f"{self._in_flight} requests for leases are in progress", next_step="retry")
         call, session = self._parse(parameters, GrantCall)
         keeper, term = self._keeper, self._keeper.term
-        for _, scope, _, holder, _ in call.leases:
-            checked_name("scope", scope)
-            checked_name("holder", holder)
+        for name in dict.fromkeys([row[1] for row in call.leases] + [row[3] for row in call.leases]):
+            checked_name("scope or holder", name)
         grants: list[Grant] = []
         reports: list[Report] = []
         for number, scope, ttl_ms, holder, queue in call.leases:

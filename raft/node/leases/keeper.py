@@ -86,13 +86,13 @@ class LeaseKeeper(LoopObserver):
             self._extend(lease, now)
 
     def _changed(self, changed: Changed, now: int) -> None:
-        created, removed, promoted, resigned = changed
+        created, removed, promoted, resigned = changed.created, changed.removed, changed.promoted, changed.resigned
         if created:
             self._extend(created, now)
             self.counts["granted"] += bool(created.token)
         if removed:
             self._deadlines.discard(removed.key)
-            if news := self.news.get(session := removed.key[:SESSION_BYTES]):
+            if self.news and (news := self.news.get(session := removed.key[:SESSION_BYTES])):
                 news.pop(removed.key, None)
                 if not news:
                     del self.news[session]
@@ -102,7 +102,7 @@ class LeaseKeeper(LoopObserver):
             self.counts["woken"] += 1
             self.news.setdefault(lease.key[:SESSION_BYTES], {})[lease.key] = None
             self.sessions.wake(lease.key[:SESSION_BYTES])
-        if (lease := created or removed) and lease.token:
+        if self.watchers.count and (lease := created or removed) and lease.token:
             self.watchers.wake(lease.scope)
 
     def before_turn_ends(self, now: int) -> None:
