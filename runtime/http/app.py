@@ -14,18 +14,16 @@ from ...transport.gateway import Gateway
 from ...transport.http_messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http_port import HttpPort
 from . import cluster, commands, openapi, page, scopes
-from .backend import Backend
+from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .metrics import scrape
-from .operations import BODY_BYTES_MAX, Call, Json, Operation, Refusal, decode_query, encode, error_answer, read_body
+from .operations import BODY_BYTES_MAX, Call, Json, Operation, Refusal, decode_query, error_answer, read_body
 from .pacing import Pacer
+from .prepared import PreparedSubmission
 from .view import ComposedView
 
 if TYPE_CHECKING:
     from ..node import ComposedNode
-
-REQUESTS_MAX = 288
-"""API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
 
 OPERATIONS = (*commands.OPERATIONS, *cluster.OPERATIONS, *scopes.OPERATIONS)
 _ROUTES = {
@@ -48,13 +46,12 @@ class NodeApp:
         self._probes = Gateway(ComposedView(node))
         self._scraping = Pacer(0.05)
         self._scraped = HttpAnswer(503)
-        self._requests = 0
         self.close = self._backend.close
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         path = scope["path"].removeprefix(scope.get("root_path", ""))
         is_api, headers = path.startswith("/v1/"), dict(scope["headers"])
-        self._requests += is_api
+        self._backend.requests += is_api
         try:
             try:
                 result = await (
@@ -67,24 +64,26 @@ class NodeApp:
             if callable(result):
                 await result(scope, receive, partial(self._send_with_state, send))
                 return
-            value, status, more = result if type(result) is Json else Json(result)
-            body = encode(value) + b"\n"
-            lines = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body)), *more]
-            await send({"type": "http.response.start", "status": status, "headers": lines + self._state()})
+            status, lines, body = (result if type(result) is Json else Json(result)).encoded()
+            lines += self._backend.state_headers()
+            await send({"type": "http.response.start", "status": status, "headers": lines})
             await send({"type": "http.response.body", "body": body})
         finally:
-            self._requests -= is_api
+            self._backend.requests -= is_api
 
     async def _api(self, path: str, scope: Scope, headers: dict[bytes, bytes], receive: Receive) -> Any:
         session = self._callers.session(scope, headers)
-        if self._requests > REQUESTS_MAX:
+        if self._backend.full:
             raise Busy(f"this node is answering {REQUESTS_MAX} HTTP requests", next_step="send fewer, or use /v1/batch")
         if CONNECTION in scope:
             scope[CONNECTION].trust()
         operation, named = _route(scope, path)
         query = decode_query(scope["query_string"], operation.query)
         data = await read_body(operation, headers, receive) if operation.method == "POST" else b""
-        return await operation.handler(Call(self._backend, session, operation, scope, headers, named, query, data))
+        call = Call(self._backend, session, operation, scope, headers, named, query, data)
+        if operation is commands.SUBMIT and CONNECTION in scope:
+            scope[CONNECTION].prepare(PreparedSubmission(call, scope[CONNECTION]))
+        return await operation.handler(call)
 
     async def _other(self, path: str, scope: Scope, headers: dict[bytes, bytes]) -> HttpAnswer:
         if scope["method"] not in ("GET", "HEAD"):
@@ -109,19 +108,9 @@ class NodeApp:
             self._scraped = HttpAnswer(200, *scrape(self._node))
         return self._scraped
 
-    def _state(self) -> list[tuple[bytes, bytes]]:
-        raft = self._node.raft
-        return [
-            (b"x-fencepost-node", raft.node_id.encode()),
-            (b"x-fencepost-index", b"%d" % self._node.applier.last_applied),
-            (b"x-fencepost-term", b"%d" % raft.current_term),
-            (b"x-fencepost-leader", raft.leader.encode()),
-            (b"cache-control", b"no-store"),
-        ]
-
     async def _send_with_state(self, send: Send, message: Message) -> None:
         if "status" in message:
-            message["headers"] = list(dict([*self._state(), *message["headers"]]).items())
+            message["headers"] = list(dict([*self._backend.state_headers(), *message["headers"]]).items())
         await send(message)
 
 

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import (
@@ -34,10 +35,15 @@ from .pacing import Pacer
 if TYPE_CHECKING:
     from ..node import ComposedNode
 
+REQUESTS_MAX = 288
+"""API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
 READ_TIMEOUT_S = 5.0
 PEER_TIMEOUT_S = 0.8
 """How long a view of the whole cluster waits for another node."""
 _IDLE_CLIENTS_MAX = 32
+_CROWD = 16
+_GATHER_S = 0.002
+"""With this many requests in progress, submissions are gathered for this long."""
 
 
 class Backend:
@@ -50,8 +56,35 @@ class Backend:
         self.confirmed_reads = asyncio.Semaphore(4)
         self.batch_windows = asyncio.Semaphore(16)
         self.in_flight: dict[str, tuple[Session, Command]] = {}
+        self.requests = 0
+        self._crowded = False
+        self.frames: dict[object, _Frame] = {}
         self._clients: dict[Principal, Client] = {}
         self._users: Counter[Principal] = Counter()
+
+    @property
+    def full(self) -> bool:
+        return self.requests > REQUESTS_MAX
+
+    def state_headers(self) -> list[tuple[bytes, bytes]]:
+        raft = self.node.raft
+        return [
+            (b"x-fencepost-node", raft.node_id.encode()),
+            (b"x-fencepost-index", b"%d" % self.node.applier.last_applied),
+            (b"x-fencepost-term", b"%d" % raft.current_term),
+            (b"x-fencepost-leader", raft.leader.encode()),
+            (b"cache-control", b"no-store"),
+        ]
+
+    def send_soon(self) -> None:
+        """Under load, wait for more: a write costs as much as dozens of commands, and clients return one by one."""
+        self.node.loop.event_loop.call_later(_GATHER_S if self._crowded else 0, self._send)
+
+    def _send(self) -> None:
+        frames, self.frames = self.frames, {}
+        self._crowded = self.requests >= _CROWD
+        for frame in frames.values():
+            frame.send()
 
     def require_running(self) -> None:
         if self.node.loop.stopped:
@@ -80,27 +113,59 @@ class Backend:
             await self._clients.popitem()[1].close()
 
 
-class _Request:
-    """The ``ports.Connection`` of a single request."""
-
-    __slots__ = ("result",)
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.result: asyncio.Future[Any] = loop.create_future()
+class _Reply(asyncio.Future[Any]):
+    """The ``ports.Connection`` of a single call."""
 
     def answer(self, answers: list[Answer]) -> None:
-        self.reply(0, answers[0])
-
-    def revoked(self) -> None:
-        self.reply(0, "the credential was revoked meanwhile")
+        raise NotImplementedError
 
     def reply(self, request_id: int, body: Any) -> None:
-        if not self.result.done():
-            self.result.set_result(body)
+        if not self.done():
+            self.set_result(body)
 
     def reply_error(self, request_id: int, error: FencepostError) -> None:
-        if not self.result.done():
-            self.result.set_exception(error)
+        if not self.done():
+            self.set_exception(error)
+
+
+class _Frame:
+    """The ``ports.Connection`` of submissions that one caller makes together, on any number of HTTP connections."""
+
+    def __init__(self, session: Session, wait: Wait, timeout_s: float) -> None:
+        node = session.backend.node
+        self._handler, self._loop = session.handler, node.loop.event_loop
+        self.requests: list[SubmitRequest] = []
+        self.waiting: dict[int, Callable[[Answer | str], None]] = {}
+        self.deadline = self._loop.time() + timeout_s
+        self._late = f"it was not {wait.name.lower()} within {timeout_s:g} s"
+        self._watch = partial(node.gate.watch, session.principal)
+
+    def send(self) -> None:
+        self._timer = self._loop.call_at(self.deadline, self._give_up, self._late)
+        self._unwatch = self._watch(partial(self._give_up, "the credential was revoked meanwhile"))
+        self._handler.submit(self, self.requests)
+
+    def answer(self, answers: list[Answer]) -> None:
+        # Not within the node's turn, where an exception would end the node.
+        self._loop.call_soon(self._deliver, [(each.request_id, each) for each in answers])
+
+    def _give_up(self, why: str) -> None:
+        self._handler.closed(self)
+        self._deliver([(number, why) for number in self.waiting])
+
+    def _deliver(self, answers: Sequence[tuple[int, Answer | str]]) -> None:
+        for number, answer in answers:
+            if answered := self.waiting.pop(number, None):
+                answered(answer)
+        if not self.waiting:
+            self._timer.cancel()
+            self._unwatch()
+
+    def reply(self, request_id: int, body: Any) -> None:
+        raise NotImplementedError
+
+    def reply_error(self, request_id: int, error: FencepostError) -> None:
+        raise NotImplementedError
 
 
 @dataclass(slots=True)
@@ -110,27 +175,33 @@ class Session:
     backend: Backend
     principal: Principal
     handler: RequestHandler = field(compare=False)
+    host: str = field(compare=False)
     token: str = field(repr=False)
     certificate: Certificate | None
 
     async def submit(self, command: Command, wait: Wait, timeout_s: float) -> Answer:
         """Raises what :meth:`Client.submit` raises."""
-        node = self.backend.node
-        loop = node.loop.event_loop
-        request, deadline, answer = _Request(loop), loop.time() + timeout_s, None
-        timer = loop.call_later(timeout_s, request.reply, 0, None)
-        unwatch = node.gate.watch(self.principal, request.revoked) if wait is Wait.DONE else None
-        try:
-            self.handler.submit(request, [SubmitRequest(0, wait, encode(command))])
-            answer = await request.result
-        finally:
-            timer.cancel()
-            if unwatch is not None:
-                unwatch()
-            if not isinstance(answer, Answer):
-                self.handler.closed(request)
-        if not isinstance(answer, Answer):
-            raise _unknown(command, answer or f"it was not {wait.name.lower()} within {timeout_s:g} s")
+        first = _Reply()
+        deadline = self.start(command, wait, timeout_s, partial(first.reply, 0))
+        return await self.settle(command, wait, deadline, await first)
+
+    def start(self, command: Command, wait: Wait, timeout_s: float, answered: Callable[[Answer | str], None]) -> float:
+        """Submit to this node, and return the deadline. ``answered`` later gets the answer, or why there is none."""
+        frames, key = self.backend.frames, (self.principal, self.host, wait, timeout_s)
+        if (frame := frames.get(key)) is None:
+            if not frames:
+                self.backend.send_soon()
+            frame = frames[key] = _Frame(self, wait, timeout_s)
+        number = len(frame.requests)
+        frame.requests.append(SubmitRequest(number, wait, encode(command)))
+        frame.waiting[number] = answered
+        return frame.deadline
+
+    async def settle(self, command: Command, wait: Wait, deadline: float, answer: Answer | str) -> Answer:
+        """Return or raise this node's answer if it is final, and otherwise the leader's."""
+        loop = self.backend.node.loop.event_loop
+        if isinstance(answer, str):
+            raise _unknown(command, answer)
         if answer.status == AnswerStatus.DONE:
             return answer
         if answer.status == AnswerStatus.REFUSED:
@@ -148,9 +219,9 @@ class Session:
 
     def _here(self, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         self.backend.require_running()
-        request = _Request(self.backend.node.loop.event_loop)
+        request = _Reply()
         self.handler.call(request, 0, method, parameters)
-        return request.result
+        return request
 
     async def change(self, method: str, parameters: dict[str, Any], *, idempotent: bool = False) -> Any:
         """Make a call that only the leader serves."""
@@ -164,8 +235,11 @@ class Session:
         backend, stale = self.backend, parameters.get("consistency") == "stale"
         try:
             async with asyncio.timeout(READ_TIMEOUT_S), nullcontext() if stale else backend.confirmed_reads:
-                with suppress(NotLeader):
+                try:
                     return await (await backend.reading.run(lambda: self._here(method, parameters)))
+                except NotLeader:
+                    if stale and not backend.node.raft.leader:
+                        raise
                 async with backend.client(self) as client:
                     return await client.call(method, parameters, leader=True)
         except TimeoutError:

@@ -36,8 +36,9 @@ class Callers:
             if certificate is None:
                 self._admit_anonymous(scope, headers)
         principal = gate.authenticate(certificate, token)
-        handler = gate.handler(principal, "{}:{}".format(*scope.get("client") or ("local", 0)))
-        return Session(self._backend, principal, handler, token, None if token else certificate)
+        host, port = scope.get("client") or ("local", 0)
+        handler = gate.handler(principal, f"{host}:{port}")
+        return Session(self._backend, principal, handler, host, token, None if token else certificate)
 
     def admit_to_files(self, scope: Scope, headers: dict[bytes, bytes]) -> None:
         """The page holds no data and is the sign-in form, so it is public wherever one can sign in."""

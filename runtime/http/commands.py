@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
-from urllib.parse import quote
+from urllib.parse import quote, quote_from_bytes
 
 from msgspec import UNSET, Meta, Raw, Struct, field
 from starlette.responses import StreamingResponse
@@ -40,7 +40,7 @@ from .operations import (
 BATCH_LINES_MAX = 10_000
 _WINDOW = 256
 """Lines of a batch that are in flight together."""
-_WAITS = {None: Wait.COMMITTED, "accepted": Wait.ACCEPTED, "committed": Wait.COMMITTED, "done": Wait.DONE}
+WAITS = {None: Wait.COMMITTED, "accepted": Wait.ACCEPTED, "committed": Wait.COMMITTED, "done": Wait.DONE}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
@@ -181,33 +181,36 @@ async def submit_command(call: Call) -> Any:
     200 if it has finished, successfully or not, otherwise 202. A key that belongs to another command gives 422.
     A repeat while this node is still answering the first request gives 409, or joins it if `wait` is given.
     """
-    query: SubmitQuery = call.query
-    command = await call.parse(partial(_command, _key(call), query.generate_id), call.data)
+    query, key = call.query, key_of(call.headers.get(b"idempotency-key"))
+    command = await call.parse(partial(command_of, key, query.generate_id), call.data)
     operation_id, in_flight = command.operation_id, call.backend.in_flight
     first = in_flight.setdefault(operation_id, (call.session, command))
     if first[1] is not command and query.wait is None and first == (call.session, command):
         raise Refusal(409, Busy.code, f"{operation_id!r} is in flight", "retry, or join it with ?wait=done", "retry")
     try:
-        answer = await call.session.submit(command, _WAITS[query.wait], seconds(query.timeout))
+        answer = await call.session.submit(command, WAITS[query.wait], seconds(query.timeout))
     except FencepostError as error:
         return error_answer(error, id=operation_id)
     finally:
         if first[1] is command:
             del in_flight[operation_id]
-    location = (b"location", f"{quote(call.scope['path'])}/{quote(operation_id, '')}".encode())
+    return submitted(quote(call.scope.get("root_path", "")), command, answer)
+
+
+def submitted(prefix: str, command: codec.Command, answer: Answer) -> Json:
+    location = (b"location", f"{prefix}/v1/commands/{quote_from_bytes(command.operation_id.encode(), b'')}".encode())
     headers = (location, (b"idempotent-replayed", b"true")) if answer.replayed else (location,)
     return Json(_receipt(command, answer), 200 if answer.state in TERMINAL else 202, headers)
 
 
-def _key(call: Call) -> str | None:
-    header = call.headers.get(b"idempotency-key")
+def key_of(header: bytes | None) -> str | None:
     try:
         return None if header is None else idempotency_key(header.decode())
     except UnicodeDecodeError:
         raise CommandInvalid("the Idempotency-Key is not UTF-8") from None
 
 
-def _command(key: str | None, generate_id: bool, data: bytes, default_id: str | None = None) -> codec.Command:
+def command_of(key: str | None, generate_id: bool, data: bytes, default_id: str | None = None) -> codec.Command:
     given = decode(data, Submission)
     if key is None:
         key = given.id if given.id is not None else default_id or (new_operation_id() if generate_id else None)
@@ -248,7 +251,8 @@ async def submit_batch(call: Call) -> StreamingResponse:
         raise CommandInvalid("the batch is empty")
     if data.count(b"\n") >= BATCH_LINES_MAX:
         raise TooLarge(f"a batch has at most {BATCH_LINES_MAX} lines", next_step="split it")
-    return StreamingResponse(_batch(call, data, _key(call), seconds(call.query.timeout)), media_type=LINES)
+    key = key_of(call.headers.get(b"idempotency-key"))
+    return StreamingResponse(_batch(call, data, key, seconds(call.query.timeout)), media_type=LINES)
 
 
 async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> AsyncIterator[bytes]:
@@ -259,7 +263,7 @@ async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> 
         for number, line in enumerate(window.split(b"\n"), first):
             try:
                 if line.strip():
-                    found[number] = _command(None, call.query.generate_id, line, f"{key}-{number}" if key else None)
+                    found[number] = command_of(None, call.query.generate_id, line, f"{key}-{number}" if key else None)
             except CommandInvalid as error:
                 found[number] = error
         return found
@@ -271,7 +275,7 @@ async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> 
         if skip is not None:
             return _failed_line(number, skip, id=command.operation_id)
         try:
-            answer = await call.session.submit(command, _WAITS[call.query.wait], timeout_s)
+            answer = await call.session.submit(command, WAITS[call.query.wait], timeout_s)
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 # Later windows could overtake this line in its lane, and each would wait for the timeout.

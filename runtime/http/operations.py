@@ -77,6 +77,11 @@ class Json(NamedTuple):
     status: int = 200
     headers: tuple[tuple[bytes, bytes], ...] = ()
 
+    def encoded(self) -> tuple[int, list[tuple[bytes, bytes]], bytes]:
+        body = encode(self.body) + b"\n"
+        headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body)), *self.headers]
+        return self.status, headers, body
+
 
 @dataclass(frozen=True, slots=True)
 class Operation:

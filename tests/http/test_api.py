@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost import Command, Wait
-from fencepost.runtime.http import app, commands
+from fencepost.runtime.http import backend, commands
 
 from ..own_network import in_own_network
 from ..waiting import eventually_async
@@ -58,7 +58,7 @@ async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
     await reaches(http, "b", "committed")
     assert problem(await submit(http, "b", WAITS)) == (409, "BUSY")
     with monkeypatch.context() as patch:
-        patch.setattr(app, "REQUESTS_MAX", 1)
+        patch.setattr(backend, "REQUESTS_MAX", 1)
         assert problem(await http.get("/v1/cluster")) == (503, "BUSY")
         assert (await http.get("/livez")).is_success
     assert (await http.post("/v1/commands/b/cancel")).json()["did"] == "cancelled"
@@ -192,3 +192,28 @@ async def test_revocation_ends_a_waiting_submission(http):
             await client.call("token.revoke", {"name": "shop"}, leader=True)
         assert problem(await waiting) == (504, "OUTCOME_UNKNOWN")
         assert "revoked" in waiting.result().text
+
+
+async def test_a_repeated_head_skips_the_application_and_gets_the_same_responses(http):
+    token = await http.cluster.token("shop", "submit:ledger")
+    application, reached = http.node.gateway.app, []
+    http.node.gateway.app = lambda *arguments: reached.append(1) or application(*arguments)
+
+    def seen(response):
+        return response.status_code, response.text, {**response.headers, "x-fencepost-index": ""}
+
+    async with http.cluster.http("n1", token=token) as shop:
+        await submit(shop, "a/b", wait="done")
+        for command in (CREDIT, CREDIT | {"lane": "other"}, CREDIT | {"resource": "mail"}):
+            reached.clear()
+            fast = await submit(shop, "a/b", command, wait="done")
+            assert not reached
+            shop.headers["User-Agent"] += "x"
+            assert seen(fast) == seen(await submit(shop, "a/b", command, wait="done"))
+            assert reached
+        assert problem(fast) == (403, "PERMISSION_DENIED")
+        assert (await submit(shop, "new", CREDIT | {"payload": {"cents": 1000}}, wait="done")).json()["id"] == "new"
+        async with http.cluster.client() as client:
+            await client.call("token.revoke", {"name": "shop"}, leader=True)
+        assert problem(await submit(shop, "late", wait="done")) == (401, "UNAUTHENTICATED")
+    assert ledger(http) == [1, 1000]

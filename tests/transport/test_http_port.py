@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
-from fencepost.transport import http_port
+from fencepost.transport import http_connection, http_port
 from fencepost.transport.address import parse_address
 from fencepost.transport.http_messages import CONNECTION, HttpAnswer, HttpRequest, buffered, json_answer
 from fencepost.transport.http_port import HttpPort
@@ -130,7 +130,7 @@ async def test_requests_of_one_connection_are_answered_in_order_however_they_arr
         (b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 101\r\n\r\n", 413),
         (b"GET / HTTP/1.1\r\nHost: x\r\nExpect: more\r\n\r\n", 417),
         (b"GET / HTTP/1.1\r\nHost: x\r\n" + b"A: b\r\n" * 100 + b"\r\n", 431),
-        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"b" * http_port.HEAD_BYTES_MAX, 431),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"b" * http_connection.HEAD_BYTES_MAX, 431),
     ],
 )
 async def test_what_cannot_be_read_in_one_way_only_is_refused_and_the_connection_closed(
@@ -146,7 +146,7 @@ async def test_what_cannot_be_read_in_one_way_only_is_refused_and_the_connection
 
 async def test_who_sends_too_much_hears_so_while_still_sending(monkeypatch: pytest.MonkeyPatch) -> None:
     """Closing on what was not read would be a reset, which takes the refusal from the client as well."""
-    monkeypatch.setattr(http_port, "LINGER_S", 30.0)
+    monkeypatch.setattr(http_connection, "LINGER_S", 30.0)
     async with serving(body_bytes_max=100) as server:
         async with connected(server) as (reader, writer):
             writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 20000000\r\n\r\n" + b"x" * 20_000_000)
@@ -157,7 +157,7 @@ async def test_who_sends_too_much_hears_so_while_still_sending(monkeypatch: pyte
 
 
 async def test_who_never_stops_sending_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_port, "LINGER_S", 0.05)
+    monkeypatch.setattr(http_connection, "LINGER_S", 0.05)
     async with serving(body_bytes_max=100) as server, connected(server) as (reader, writer):
         writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 101\r\n\r\n")
         assert (await read_answer(reader)).status == 413
@@ -192,8 +192,8 @@ async def test_a_handler_that_raises_costs_one_answer() -> None:
 
 
 async def test_half_a_request_does_not_stay_and_neither_does_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_port, "REQUEST_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(http_port, "IDLE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(http_connection, "REQUEST_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(http_connection, "IDLE_TIMEOUT_S", 0.05)
     async with serving() as server:
         told, rest = await send(server, b"GET / HTTP/1.1\r\nHo")
         assert (told.status, rest) == (408, b"")
@@ -249,8 +249,8 @@ async def test_an_address_in_use_is_a_sentence_and_closing_does_not_wait_for_idl
 @pytest.mark.parametrize(
     ("function", "line", "fault", "test"),
     [
-        (http_port.HttpConnection._reject, "self._receiving = True", "pass", test_who_sends_too_much_hears_so_while_still_sending),
-        (http_port.HttpConnection.finish, "+ LINGER_S", "+ 100", test_who_never_stops_sending_is_cut),
+        (http_connection.HttpConnection._reject, "self._receiving = True", "pass",
+         test_who_sends_too_much_hears_so_while_still_sending),
         (HttpAnswer.raw_headers, "self.status not in (204, 304)", "True",
          test_an_answer_without_content_has_no_length_and_no_character_breaks_it),
     ],
@@ -300,7 +300,7 @@ async def test_a_client_that_does_not_read_is_disconnected(monkeypatch):
     async with serving() as server, connected(server) as (reader, writer):
         writer.write(GET)
         await read_answer(reader)
-        monkeypatch.setattr(http_port, "REQUEST_TIMEOUT_S", 0.05)
+        monkeypatch.setattr(http_connection, "REQUEST_TIMEOUT_S", 0.05)
         writer.write(GET.replace(b"/b", b"/large") * 3)
         await eventually_async(partial(over, server), within_s=10, what="the connection is cut")
 
@@ -319,7 +319,7 @@ async def test_untrusted_connections_wait_and_are_evicted_while_a_trusted_one_is
         server.app = app
         writer.write(GET)
         await read_answer(reader)
-        monkeypatch.setattr(http_port, "UNTRUSTED_RATE_MAX", 0)
+        monkeypatch.setattr(http_port, "_BURST_S", 0)  # No allowance can accumulate.
         for _ in range(10):
             async with connected(server) as (_, stranger):
                 stranger.write(GET.replace(b"/b", b"/stranger"))

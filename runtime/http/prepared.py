@@ -1,0 +1,65 @@
+"""The fast path for a connection that submits again with the same headers.
+
+ASGI costs as much per request as committing and executing the command. A repeated head has already been parsed, routed
+and authenticated, so only its key and body are read. The gate still authorizes every command.
+"""
+
+from __future__ import annotations
+
+from ...raft.core.errors import FencepostError
+from ...raft.node.admin.calls import request_failure
+from ...raft.ports import Answer, AnswerStatus
+from ...transport.http_connection import HttpConnection
+from .commands import WAITS, command_of, key_of, submitted
+from .operations import Call, error_answer, seconds
+
+
+class PreparedSubmission:
+    """Responds exactly as ``submit_command`` would."""
+
+    def __init__(self, call: Call, connection: HttpConnection) -> None:
+        self._backend, self._session, self._connection = call.backend, call.session, connection
+        self._generate_id = call.query.generate_id
+        self._wait, self._timeout_s = WAITS[call.query.wait], seconds(call.query.timeout)
+
+    def __call__(self, key: bytes | None, body: bytes) -> bool:
+        """Returns False, having done nothing, to leave the request to the application."""
+        backend = self._backend
+        try:
+            command = command_of(key_of(key), self._generate_id, body)
+        except FencepostError:
+            return False
+        if command.operation_id in backend.in_flight or backend.full:
+            return False
+        backend.requests += 1
+        backend.in_flight[command.operation_id] = (self._session, command)
+        self._command = command
+        self._deadline = self._session.start(command, self._wait, self._timeout_s, self._answered)
+        return True
+
+    def _answered(self, answer: Answer | str) -> None:
+        loop, tasks = self._connection.loop, self._connection.tasks
+        if isinstance(answer, Answer) and answer.status == AnswerStatus.DONE:
+            self._succeed(answer)
+        else:
+            tasks.add(task := loop.create_task(self._settle(answer)))
+            task.add_done_callback(tasks.discard)
+
+    async def _settle(self, first: Answer | str) -> None:
+        try:
+            answer = await self._session.settle(self._command, self._wait, self._deadline, first)
+        except Exception as error:  # Even a bug must end in a response.
+            problem = error_answer(request_failure("submit", error), id=self._command.operation_id)
+            self._connection.prepared = None
+            self._respond(problem.status, problem.raw_headers(), problem.body)
+        else:
+            self._succeed(answer)
+
+    def _succeed(self, answer: Answer) -> None:
+        self._respond(*submitted("", self._command, answer).encoded())
+
+    def _respond(self, status: int, headers: list[tuple[bytes, bytes]], body: bytes) -> None:
+        backend = self._backend
+        backend.requests -= 1
+        del backend.in_flight[self._command.operation_id]
+        self._connection.respond(status, headers + backend.state_headers(), body)
