@@ -43,9 +43,11 @@ from .formatting import (
     names_in,
 )
 from .identity import make_root, take_lock
+from .intake import Intake
 from .snapshot_files import Draft, Owner
 from .snapshots import verified, verify
 from .statefiles import TEMPORARY
+from .volumes import VolumeFiles
 
 _log = get_logger("fencepost.storage")
 
@@ -171,11 +173,12 @@ def _write_snapshot(
 ) -> None:
     owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
     draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, owner)
-    for part in backup_contents(disk, file):
-        draft.append(part)
-    written = draft.publish()
-    if written.label != snapshot:
+    intake = Intake(draft, VolumeFiles(disk, root / SNAPSHOTS))
+    for part in backup_contents(disk, file):  # Verifies the checksum.
+        intake.append(part)
+    if not intake.complete:
         raise damaged(file.path, "its contents do not match its header")
+    written = draft.publish()
     # Read the copy back: the disk may have corrupted it.
     verify(disk, written)
     read_state(verified(disk, written))

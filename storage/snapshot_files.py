@@ -11,6 +11,9 @@ zeros to a multiple of 512 bytes::
 
 Size and checksum are known only behind the last of the contents, so the header is written last. Until
 then its place holds zeros, which are no header; and the file gets its name when all of it is synced.
+
+Version 2 is written for contents with volumes, which lie in files of their own (:mod:`.volumes`). The size counts them.
+The checksum covers only what is in this file: the catalog, which has the volumes' checksums, and the body.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from ..raft.core.configuration import decode_configuration, encode_configuration
+from ..raft.core.contents import CATALOG_HEAD_BYTES, VolumeName, catalog_bytes, decode_catalog
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import UnknownEntry
 from .disk import Disk, write_fully
@@ -31,7 +35,7 @@ from .records import GROUP, SECTOR_BYTES
 from .statefiles import create_anew
 
 MAGIC = b"fencesnp"
-VERSION = 1
+VERSION = 2
 SUFFIX = ".snapshot"
 
 HEADER_BYTES_MAX = 1 << 24
@@ -55,6 +59,12 @@ class SnapshotFile(NamedTuple):
     path: Path
     label: Snapshot
     contents_at: int
+    volumes: tuple[VolumeName, ...] = ()
+
+    @property
+    def own_bytes(self) -> int:
+        """The size of the contents without the volumes."""
+        return self.label.size_bytes - sum(name.size for name in self.volumes)
 
 
 # -- names ------------------------------------------------------------------------------------------
@@ -83,12 +93,12 @@ def header_bytes(label: Snapshot) -> int:
     return needed + -needed % SECTOR_BYTES
 
 
-def encode_header(label: Snapshot, owner: Owner) -> bytes:
+def encode_header(label: Snapshot, owner: Owner, version: int = 1) -> bytes:
     configuration = encode_configuration(label.configuration)
     length = header_bytes(label)
     start = _HEADER.pack(
         MAGIC,
-        VERSION,
+        version,
         GROUP,
         length,
         owner.incarnation,
@@ -124,7 +134,17 @@ def read_header(disk: Disk, path: Path, owner: Owner) -> SnapshotFile:
         raise corrupt_file(path, "the header's version or length is wrong")
     if length > len(data):
         data = read_part(disk, path, 0, length)
-    return _decode_header(path, data, length, owner)
+    file = _decode_header(path, data, length, owner)
+    return file if version == 1 else _with_catalog(disk, file)
+
+
+def _with_catalog(disk: Disk, file: SnapshotFile) -> SnapshotFile:
+    size = catalog_bytes(read_part(disk, file.path, file.contents_at, CATALOG_HEAD_BYTES))
+    if size <= min(file.label.size_bytes, HEADER_BYTES_MAX):
+        file = file._replace(volumes=tuple(decode_catalog(read_part(disk, file.path, file.contents_at, size))))
+    if not file.volumes or file.own_bytes < size:
+        raise corrupt_file(file.path, "its catalog of volumes is invalid")
+    return file
 
 
 def _decode_header(path: Path, data: bytes, length: int, owner: Owner) -> SnapshotFile:
@@ -171,10 +191,11 @@ class Draft:
         self.size_bytes = 0
         """Of the contents, so far."""
         self.checksum = 0
+        self.volumes: tuple[VolumeName, ...] = ()
         self._disk = disk
         self._path = path
         self._owner = owner
-        self._contents_at = header_bytes(label)
+        self._contents_at = self._end = header_bytes(label)
         try:
             self._file = create_anew(disk, path)
         except OSError as error:
@@ -182,11 +203,16 @@ class Draft:
 
     def append(self, data: bytes) -> None:
         try:
-            write_fully(self._file, self._contents_at + self.size_bytes, [data])
+            self._end += write_fully(self._file, self._end, [data])
         except OSError as error:
             raise disk_failure(error, "writing", self._path) from error
         self.size_bytes += len(data)
         self.checksum = int(google_crc32c.extend(self.checksum, data))
+
+    def refer_to(self, volumes: list[VolumeName]) -> None:
+        """Count the volumes of the catalog that was appended. They must be durable before :meth:`publish`."""
+        self.volumes = tuple(volumes)
+        self.size_bytes += sum(name.size for name in volumes)
 
     def publish(self) -> SnapshotFile:
         """Give it its name, in this order: contents and header, sync, name, sync of the directory (S14)."""
@@ -194,7 +220,7 @@ class Draft:
         path = self._path.with_name(snapshot_name(label))
         doing, place = "writing", self._path
         try:
-            write_fully(self._file, 0, [encode_header(label, self._owner)])
+            write_fully(self._file, 0, [encode_header(label, self._owner, 2 if self.volumes else 1)])
             doing = "syncing"
             self._file.sync()
             self._file.close()
@@ -203,7 +229,7 @@ class Draft:
             self._disk.sync_directory(path.parent)
         except OSError as error:
             raise disk_failure(error, doing, place) from error
-        return SnapshotFile(path, label, self._contents_at)
+        return SnapshotFile(path, label, self._contents_at, self.volumes)
 
     def discard(self) -> None:
         """Leave nothing of it. Best effort: what stays has no name that counts, and goes at the next open."""

@@ -11,11 +11,12 @@ The older ones are kept for those who are still reading them, and for people; no
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import google_crc32c
 
+from ..raft.core.contents import Contents, Volume, VolumeName, encode_catalog
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import NotFound, StorageError, StorageFull
 from ..raft.logs import get_logger
@@ -23,10 +24,12 @@ from .disk import Disk
 from .failures import corrupt_file, disk_failure
 from .formatting import is_directory, names_in
 from .identity import DataDirectory
+from .intake import Intake
 from .recovery import Recovered
 from .segments import clear_temporaries
 from .snapshot_files import Draft, Owner, SnapshotFile, read_header, read_part, snapshot_place
 from .statefiles import TEMPORARY
+from .volumes import VolumeFiles
 
 _log = get_logger("fencepost.storage")
 
@@ -60,7 +63,8 @@ class FileSnapshotStore:
         self._newest = newest
         # By label, what can be read: what this process found or made, and did not delete.
         self._files = {} if newest is None else {newest.label: newest}
-        self._receiving: Draft | None = None
+        self._volumes = VolumeFiles(disk, folder, () if newest is None else newest.volumes)
+        self._receiving: Intake | None = None
         self._failure: StorageError | None = None
 
     @classmethod
@@ -91,10 +95,14 @@ class FileSnapshotStore:
         return None if newest is None else newest.label
 
     def write(self, label: Snapshot, chunks: Iterable[bytes]) -> Snapshot:
-        """See the port. What ``chunks`` raises passes through, and nothing is kept then."""
+        """See the port. What ``chunks`` raises passes through, and no snapshot is kept then."""
         draft = self._begin(WRITING, label)
         try:
-            for chunk in chunks:
+            contents = Contents.of(chunks)
+            if names := [self._keep(volume) for volume in contents.volumes]:
+                self._append(draft, encode_catalog(names))
+                draft.refer_to(names)
+            for chunk in contents.body:
                 self._append(draft, chunk)
             return self._publish(draft)
         except Exception:
@@ -102,42 +110,54 @@ class FileSnapshotStore:
             raise
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
-        """See the port. The part at offset 0 is given only if all of the contents are as they were
-        written: whoever is sent a damaged snapshot would find out at the end, and ask for it again."""
+        """See the port. A part never spans two files, and each file is verified before its first part is given.
+
+        Otherwise the recipient of a damaged snapshot would find out at the end, and ask for it again.
+        """
         file = self._find(snapshot)
+        start = catalog = len(encode_catalog(file.volumes))
+        for name in file.volumes:
+            if offset == start:
+                self._volumes.verify(name)
+            if start <= offset < start + name.size:
+                return self._volumes.read(name, offset - start, min(length, start + name.size - offset))
+            start += name.size
         try:
             if offset == 0:
-                verify(self._disk, file)
-            return _read_contents(self._disk, file, offset, length)
+                _verify_own(self._disk, file)
+            if offset < catalog:
+                return _read_contents(self._disk, file, offset, min(length, catalog - offset))
+            return _read_contents(self._disk, file, offset - start + catalog, length)
         except FileNotFoundError as error:
             raise _not_kept(snapshot) from error
 
     def contents(self, snapshot: Snapshot) -> Iterator[bytes]:
-        return verified(self._disk, self._find(snapshot))
+        return verified(self._disk, self._find(snapshot), self._volumes)
 
     def store_chunk(self, snapshot: Snapshot, offset: int, data: bytes) -> int:
         """See the port. A full disk forgets what was under way."""
         if offset == 0:
             self._forget_receiving()
-            self._receiving = self._begin(RECEIVING, snapshot)
-        draft = self._receiving
-        if draft is None or draft.label != snapshot:
+            self._receiving = Intake(self._begin(RECEIVING, snapshot), self._volumes)
+        intake = self._receiving
+        if intake is None or intake.draft.label != snapshot:
             return 0
         # More than was announced is not stored: it would fill the disk on the word of a peer.
-        if offset == draft.size_bytes and offset + len(data) <= snapshot.size_bytes:
+        if offset == intake.offset and offset + len(data) <= snapshot.size_bytes:
             try:
-                self._append(draft, data)
+                with self._final():
+                    intake.append(data)
             except StorageError:
                 self._forget_receiving()
                 raise
-        return draft.size_bytes
+        return intake.offset
 
     def finish(self, snapshot: Snapshot) -> bool:
-        draft = self._receiving
-        if draft is None or draft.label != snapshot:
+        intake = self._receiving
+        if intake is None or intake.draft.label != snapshot:
             return False
-        self._receiving = None
-        if (draft.size_bytes, draft.checksum) != (snapshot.size_bytes, snapshot.checksum):
+        self._receiving, draft = None, intake.draft
+        if not intake.complete or draft.checksum != snapshot.checksum:
             draft.discard()
             return False
         try:
@@ -171,6 +191,12 @@ class FileSnapshotStore:
         with self._final():
             draft.append(data)
 
+    def _keep(self, volume: Volume) -> VolumeName:
+        with self._final():
+            if not self._volumes.has(volume.name):
+                self._volumes.write(volume.name, volume.read(0, volume.name.size))
+        return self._volumes.attach(volume).name
+
     def _find(self, snapshot: Snapshot) -> SnapshotFile:
         file = self._files.get(snapshot)
         if file is None:
@@ -201,11 +227,18 @@ class FileSnapshotStore:
         except OSError as error:
             raise disk_failure(error, "tidying", self._folder) from error
         self._files = {label: file for label, file in self._files.items() if file.path.name in kept}
+        referenced = {name for file in self._files.values() for name in file.volumes}
+        for name in sorted(kept - {file.path.name for file in self._files.values()}):
+            with suppress(StorageError, FileNotFoundError):  # From before the last start: nothing depends on it.
+                referenced.update(read_header(self._disk, self._folder / name, self._owner).volumes)
+        if self._receiving is not None:
+            referenced.update(self._receiving.draft.volumes)
+        self._volumes.prune(referenced)
 
     def _forget_receiving(self) -> None:
-        draft, self._receiving = self._receiving, None
-        if draft is not None:
-            draft.discard()
+        intake, self._receiving = self._receiving, None
+        if intake is not None:
+            intake.draft.discard()
 
 
 # -- reading, for the store and for others ------------------------------------------------------------
@@ -226,10 +259,17 @@ def find_newest(disk: Disk, folder: Path, owner: Owner) -> SnapshotFile | None:
 
 def verify(disk: Disk, file: SnapshotFile) -> None:
     """Raises StorageCorrupt unless the contents are what the header says, no more and no less."""
-    for _ in verified(disk, file):
+    _verify_own(disk, file)
+    volumes = VolumeFiles(disk, file.path.parent)
+    for name in file.volumes:
+        volumes.verify(name)
+
+
+def _verify_own(disk: Disk, file: SnapshotFile) -> None:
+    for _ in _body(disk, file):
         pass
-    if read_part(disk, file.path, file.contents_at + file.label.size_bytes, 1):
-        raise corrupt_file(file.path, f"it is longer than its {file.label.size_bytes} bytes of contents")
+    if read_part(disk, file.path, file.contents_at + file.own_bytes, 1):
+        raise corrupt_file(file.path, f"it is longer than its {file.own_bytes} bytes of contents")
 
 
 def check_log_follows(folder: Path, newest: Snapshot | None, recovered: Recovered) -> None:
@@ -247,11 +287,18 @@ def check_log_follows(folder: Path, newest: Snapshot | None, recovered: Recovere
         raise corrupt_file(folder, f"the log starts after index {begins}, which has {terms}")
 
 
-def verified(disk: Disk, file: SnapshotFile) -> Iterator[bytes]:
-    """The contents in parts; the last one only if the checksum of all of them is right."""
-    check = 0
+def verified(disk: Disk, file: SnapshotFile, volumes: VolumeFiles | None = None) -> Contents:
+    """The contents, verified as they are read."""
+    volumes = volumes or VolumeFiles(disk, file.path.parent)
+    return Contents([volumes.attach(Volume(name)) for name in file.volumes], _body(disk, file))
+
+
+def _body(disk: Disk, file: SnapshotFile) -> Iterator[bytes]:
+    """The body in parts; the last one only if the checksum of all of them is right."""
+    catalog = encode_catalog(file.volumes)
+    check = google_crc32c.value(catalog)
     held: bytes | None = None
-    for offset in range(0, file.label.size_bytes, READ_BYTES):
+    for offset in range(len(catalog), file.own_bytes, READ_BYTES):
         try:
             data = _read_contents(disk, file, offset, READ_BYTES)
         except FileNotFoundError as error:
@@ -267,10 +314,10 @@ def verified(disk: Disk, file: SnapshotFile) -> Iterator[bytes]:
 
 
 def _read_contents(disk: Disk, file: SnapshotFile, offset: int, length: int) -> bytes:
-    wanted = max(0, min(length, file.label.size_bytes - offset))
+    wanted = max(0, min(length, file.own_bytes - offset))
     data = read_part(disk, file.path, file.contents_at + offset, wanted)
     if len(data) != wanted:
-        raise corrupt_file(file.path, f"it ends before its {file.label.size_bytes} bytes of contents")
+        raise corrupt_file(file.path, f"it ends before its {file.own_bytes} bytes of contents")
     return data
 
 

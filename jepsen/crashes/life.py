@@ -119,8 +119,9 @@ class Life:
                 self._durable(f"snapshot {label.last_index} {label.last_term}")
             case Receive(label):
                 held = contents(label)
-                for offset in range(0, len(held), CHUNK_BYTES):
-                    self._snapshots.store_chunk(label, offset, held[offset : offset + CHUNK_BYTES])
+                offset = 0
+                while offset < len(held):
+                    offset = self._snapshots.store_chunk(label, offset, held[offset : offset + CHUNK_BYTES])
                 if not self._snapshots.finish(label):
                     raise AssertionError(f"the snapshot of index {label.last_index} is not taken")
                 self._durable(f"received {label.last_index} {label.last_term}")

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from ...raft.core.configuration import Configuration
+from ...raft.core.contents import Contents, Volume, VolumeName, encode_catalog
 from ...raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ...raft.core.token import FencingToken
 from ...raft.outbox.codec import Command, Outcome, OutcomeRow, encode
@@ -130,15 +131,19 @@ class Plan(NamedTuple):
 
 
 def contents(label: Snapshot) -> bytes:
-    """The contents of a snapshot: those of its index and term, and longer than two sectors."""
-    name = b"%d:%d:" % (label.last_index, label.last_term)
-    return name + hashlib.sha256(name).digest() * 40
+    """The contents of a snapshot: a body longer than two sectors, and mostly a volume that its neighbours share."""
+    name, number = b"%d:%d:" % (label.last_index, label.last_term), label.last_index // 8
+    data = b"volume %d " % number * 60
+    volumes = [Volume(VolumeName(number, len(data), google_crc32c.value(data)), data)] if number else []
+    return b"".join(Contents(volumes, [name + hashlib.sha256(name).digest() * 40]))
 
 
 def labelled(last_index: int, last_term: int) -> Snapshot:
     label = Snapshot(last_index, last_term, FIRST_TIME_NS + last_index, Configuration(VOTERS), 0)
     held = contents(label)
-    return label._replace(size_bytes=len(held), checksum=google_crc32c.value(held))
+    parts = Contents.of([held])
+    own = encode_catalog([volume.name for volume in parts.volumes]) + b"".join(parts.body)
+    return label._replace(size_bytes=len(held), checksum=google_crc32c.value(own))
 
 
 def make_plan(seed: int, steps: int) -> Plan:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
+from ..core.contents import Contents
 from ..core.entry import Snapshot
 from ..core.errors import NotFound, StorageError, StorageFull
 from ..core.events import (
@@ -33,6 +34,7 @@ from .runner import BlockingRunner, Completion
 _LOG = get_logger("fencepost.node")
 
 
+_T = TypeVar("_T")
 _Part = tuple[str, Snapshot, int, int]
 """Recipient, snapshot, offset, length."""
 
@@ -83,11 +85,15 @@ class SnapshotKeeper:
             return None  # A newer snapshot was received meanwhile.
         return self._store.write(label, self._until_closing(contents))
 
-    def _until_closing(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        for chunk in chunks:
+    def _until_closing(self, chunks: Iterable[bytes]) -> Contents:
+        contents = Contents.of(chunks)
+        return Contents(self._while_open(contents.volumes), self._while_open(contents.body))
+
+    def _while_open(self, parts: Iterable[_T]) -> Iterator[_T]:
+        for part in parts:
             if self._closing:
                 raise _Abandoned
-            yield chunk
+            yield part
 
     def _taken(self, label: Snapshot, snapshot: Snapshot | None, error: BaseException | None) -> None:
         if isinstance(error, StorageFull):

@@ -122,7 +122,7 @@ def finished_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def credulous(self: FileSnapshotStore, snapshot: Snapshot) -> bool:
         assert self._receiving is not None
-        self._publish(self._receiving)
+        self._publish(self._receiving.draft)
         return True
 
     monkeypatch.setattr(FileSnapshotStore, "finish", credulous)
@@ -135,7 +135,7 @@ def no_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def sent_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Gives damaged parts to another node, which could only find out at the end."""
-    monkeypatch.setattr(snapshots, "verify", lambda disk, file: None)
+    monkeypatch.setattr(snapshots, "_verify_own", lambda disk, file: None)
 
 
 def a_failed_write_leaves_a_named_file(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -287,9 +287,9 @@ def own(disk: SimDisk) -> Owner:
 def test_s55_a_newer_format_is_refused_and_left_alone() -> None:
     disk = with_snapshots(10)
     path = FOLDER / snapshot_name(label(10))
-    newer = disk.read(path)[:8] + b"\0\2" + b"laid out otherwise"
+    newer = disk.read(path)[:8] + b"\0\3" + b"laid out otherwise"
     disk.poke(path, newer)
-    with pytest.raises(StorageFormatUnknown, match="format 2 and this program reads up to 1"):
+    with pytest.raises(StorageFormatUnknown, match="format 3 and this program reads up to 2"):
         open_store(disk)
     assert disk.read(path) == newer
 

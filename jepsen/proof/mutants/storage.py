@@ -9,6 +9,7 @@ from ....storage.recovery import Replay
 from ....storage.segments import ActiveSegment
 from ....storage.snapshot_files import Draft
 from ....storage.tail import LogTail
+from ....storage.volumes import VolumeFiles
 from .mutant import mutants_of
 
 _mutant = mutants_of("storage")
@@ -59,4 +60,5 @@ MUTANTS = (
         "if reset_to:",
     ),
     _mutant("a snapshot is not synced before it gets its name", Draft.publish, "self._file.sync()", "pass"),
+    _mutant("a volume is not synced", VolumeFiles.write, "file.sync()", "pass"),
 )

@@ -1,0 +1,100 @@
+"""The files of the volumes that snapshots refer to (``raft.core.contents``).
+
+A volume is synced before it is named, and its name is synced before any snapshot that refers to it is named.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from weakref import WeakSet
+
+import google_crc32c
+
+from ..raft.core.contents import Volume, VolumeName
+from ..raft.core.errors import StorageCorrupt
+from .disk import Disk, write_fully
+from .failures import corrupt_file, disk_failure
+from .formatting import names_in
+from .statefiles import TEMPORARY, create_anew
+
+SUFFIX = ".volume"
+
+
+class VolumeFiles:
+    """The volumes in one folder. Used by one thread at a time, except for ``read``. Raises StorageError."""
+
+    def __init__(self, disk: Disk, folder: Path, verified: Iterable[VolumeName] = ()) -> None:
+        self._disk = disk
+        self._folder = folder
+        self._verified = set(verified)
+        self._in_use: WeakSet[Volume] = WeakSet()
+        """The state, or a backup in progress, may still read volumes that no kept snapshot refers to."""
+
+    def path(self, name: VolumeName) -> Path:
+        return self._folder / _file_name(name)
+
+    def read(self, name: VolumeName, offset: int, length: int) -> bytes:
+        """Reading a whole volume verifies it. Parts are verified by their reader."""
+        path, whole = self.path(name), length == name.size
+        try:
+            data = self._disk.read_at(path, offset, length + whole)
+        except FileNotFoundError as error:
+            raise corrupt_file(path, "it is missing") from error
+        except OSError as error:
+            raise disk_failure(error, "reading", path) from error
+        if len(data) != length:
+            raise corrupt_file(path, f"its size is not {name.size} bytes")
+        if whole and google_crc32c.value(data) != name.checksum:
+            raise corrupt_file(path, "its checksum is wrong")
+        return data
+
+    def verify(self, name: VolumeName) -> None:
+        self.read(name, 0, name.size)
+
+    def has(self, name: VolumeName) -> bool:
+        """Whether an intact copy is here."""
+        if name not in self._verified:
+            with suppress(StorageCorrupt):
+                self.verify(name)
+                self._verified.add(name)
+        return name in self._verified
+
+    def write(self, name: VolumeName, data: bytes) -> None:
+        temporary = self._folder / ("volume" + TEMPORARY)
+        try:
+            with closing(create_anew(self._disk, temporary)) as file:
+                write_fully(file, 0, [data])
+                file.sync()
+            self._disk.rename(temporary, self.path(name))
+            self._disk.sync_directory(self._folder)
+        except OSError as error:
+            for path in (temporary, self.path(name)):  # A name that may not be durable must not be found by has().
+                with suppress(OSError):
+                    self._disk.unlink(path)
+            raise disk_failure(error, "writing", self.path(name)) from error
+        self._verified.add(name)
+
+    def attach(self, volume: Volume) -> Volume:
+        """Make the volume read from its file, which frees its memory."""
+        if volume not in self._in_use:
+            volume.read, volume.location = partial(self.read, volume.name), str(self.path(volume.name))
+            self._in_use.add(volume)
+        return volume
+
+    def prune(self, referenced: set[VolumeName]) -> None:
+        """Delete the others. A deletion that a crash undoes is repeated next time."""
+        needed = referenced | {volume.name for volume in self._in_use}
+        self._verified &= needed
+        try:
+            for name in sorted(set(names_in(self._disk, self._folder)) - set(map(_file_name, needed))):
+                if name.endswith(SUFFIX):
+                    self._disk.unlink(self._folder / name)
+        except OSError as error:
+            raise disk_failure(error, "tidying", self._folder) from error
+
+
+def _file_name(name: VolumeName) -> str:
+    return f"{name.number:016d}-{name.size}-{name.checksum:08x}{SUFFIX}"
