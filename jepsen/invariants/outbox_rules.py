@@ -131,7 +131,7 @@ class OutboxRules(Property):
             raise self.broken(f"{_text(entry)} submits {made.operation_id!r}, which is not known and not too old")
         for known, was in touched.values():
             self._expect(entry, known, was, was)
-            if known is not operation:
+            if known.index != operation.index:
                 raise self.broken(f"{_text(entry)} submits {made.operation_id!r} once more, and it is {operation}")
         new = Standing(OperationState.COMMITTED, 0, 0, 0, None, b"", entry.index)
         if not touched and (operation.index, standing(operation)) != (entry.index, new):

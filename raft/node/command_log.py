@@ -53,22 +53,18 @@ class CommandLog(LoopObserver):
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         lines = self._lines
-        if lines is Lines.NONE:
+        if lines is Lines.NONE or not self._loop.holds_lease():
             return
-        leads = None
         for entry, result in zip(entries, results, strict=True):
             if type(result) is not list:
                 continue
             for operation in result:
                 # Dispatch and outcome may have been applied together, and both name the operation.
-                if operation.state not in TERMINAL or operation.history[-1].index != entry.index:
+                if operation.state not in TERMINAL or operation.rows[-1].index != entry.index:
                     continue
                 if lines is Lines.UNSUCCESSFUL and operation.state is OperationState.SUCCEEDED:
                     continue
-                if leads is None:
-                    leads = self._loop.holds_lease()
-                if leads:
-                    self._keep(operation)
+                self._keep(operation)
 
     def _keep(self, operation: Operation) -> None:
         """Format the line now, because the command may be redriven before it is written."""

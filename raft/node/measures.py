@@ -83,7 +83,7 @@ class NodeMeasures(LoopObserver):
         for operation in operations:
             state = operation.state
             # A later entry of the same batch may have moved it on; count it once, at that entry.
-            if state in AT_REST and operation.history[-1][0] == index:
+            if state in AT_REST and operation.rows[-1][0] == index:
                 ended[state] = ended.get(state, 0) + 1
 
     def transfer_begun(self, transfer: TransferBegun) -> None:

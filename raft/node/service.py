@@ -9,9 +9,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from ..core.entry import Entry, EntryKind, Snapshot
-from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused
+from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, digest
+from ..outbox.listing import operations_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ..outbox.retention import is_expired
@@ -99,6 +100,8 @@ class ClientService(LoopObserver):
                 else:
                     keys.append(key)
                     data.append(body)
+            except StorageError:  # The id may be known. This node stops at the end of the turn; another can tell.
+                self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
                 self._failed(key, error, committed=operation is not None)
         if keys and self.draining:
@@ -172,12 +175,13 @@ class ClientService(LoopObserver):
 
     def restored(self, snapshot: Snapshot) -> None:
         """Commands may have finished within the snapshot, so check all that are awaited."""
-        for index in list(self._done_waiters):
-            operation = self._machine.by_index.get(index)
-            if operation is not None and operation.state in AT_REST:
+        for operation in operations_at(self._machine, sorted(self._done_waiters)):
+            if operation.state in AT_REST:
                 self._operation_ended(operation)
 
     def before_turn_ends(self, now: int) -> None:
+        if self._machine.archive.failure is not None and not self._loop.stopped:
+            raise self._machine.archive.failure
         if self._closed:
             self._forget_closed()
         if self._done_expire_at and now >= self._done_expire_at:

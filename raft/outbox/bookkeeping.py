@@ -14,9 +14,6 @@ from .state_digest import counters_term, course_term, kept_row_term, operation_t
 HISTORY_ROWS_MAX = 128
 """History rows kept per operation: the first and the most recent."""
 
-SWEEP_MIN = 4096
-"""Forgotten operations allowed in ``in_order`` before it is swept."""
-
 FENCED = "fenced"
 """The ``raft.ports.Guarantee`` under which no earlier leader's attempt can arrive after a claim."""
 
@@ -65,7 +62,15 @@ def begin_change(state: OutboxState, operation: Operation) -> None:
     """Call before changing an operation's fields, and :func:`finish_change` afterwards."""
     if state.captures.active:
         state.captures.keep(operation)
+    expand(state, operation)
     state.terms -= counters_term(operation) + course_term(operation)
+
+
+def expand(state: OutboxState, operation: Operation) -> None:
+    """Give a compact operation its own history and digest terms."""
+    if not operation.stored_digest:
+        operation.rows, operation.stored_digest = operation.history, operation.digest
+        state.terms += operation_terms(operation)
 
 
 def finish_change(
@@ -82,9 +87,9 @@ def finish_change(
     counts[before] -= 1
     counts[after] += 1
     operation.state = after
-    operation.history.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note))
+    operation.rows.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note))
     state.terms += counters_term(operation) + course_term(operation)
-    state.terms = sum_of(state.terms + kept_row_term(operation, operation.history[-1]))
+    state.terms = sum_of(state.terms + kept_row_term(operation, operation.rows[-1]))
     trim_history(state, [operation])
     if after in TERMINAL:
         _end(state, entry, operation, before)
@@ -103,27 +108,7 @@ def _end(state: OutboxState, entry: Entry, operation: Operation, before: Operati
 
 def trim_history(state: OutboxState, operations: list[Operation]) -> None:
     for operation in operations:
-        if len(operation.history) > HISTORY_ROWS_MAX:
-            gone = slice(1, len(operation.history) - HISTORY_ROWS_MAX + 1)
-            state.terms = sum_of(state.terms - sum([kept_row_term(operation, row) for row in operation.history[gone]]))
-            del operation.history[gone]
-
-
-def forget(state: OutboxState, operation: Operation) -> None:
-    """Remove an operation. It stays in ``in_order`` until the next sweep."""
-    if state.captures.active:
-        state.captures.keep(operation)
-    state.terms = sum_of(state.terms - operation_terms(operation))
-    state.counts[operation.resource][operation.state] -= 1
-    del state.operations[operation.operation_id]
-    del state.by_index[operation.index]
-    state.forgotten += 1
-
-
-def sweep(state: OutboxState) -> None:
-    """Drop forgotten operations from ``in_order``. The list is replaced, because captures may be reading it."""
-    stale = len(state.in_order) - len(state.operations)
-    if stale < SWEEP_MIN or stale * 2 < len(state.in_order):
-        return
-    known = state.by_index.get
-    state.in_order = [operation for operation in state.in_order if known(operation.index) is operation]
+        if len(operation.rows) > HISTORY_ROWS_MAX:
+            gone = slice(1, len(operation.rows) - HISTORY_ROWS_MAX + 1)
+            state.terms = sum_of(state.terms - sum([kept_row_term(operation, row) for row in operation.rows[gone]]))
+            del operation.rows[gone]

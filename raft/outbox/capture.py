@@ -7,26 +7,23 @@ reader looks for that copy after reading the original, so a torn read is never u
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 
 from msgspec.structs import replace
 
 from .operation import Operation
-from .tables import OperationsByIndex
+from .tables import INDEX_BITS, OperationsByIndex
 
 
 def record_of(operation: Operation) -> Operation:
     """A copy. The history is the only mutable field."""
-    return replace(operation, history=operation.history[:])
+    return replace(operation, rows=operation.rows[:])
 
 
 class Capture:
-    __slots__ = ("by_index", "count", "drawn", "ended", "kept", "last_index", "operations")
+    __slots__ = ("drawn", "ended", "kept", "last_index", "parts")
 
-    def __init__(self, in_order: list[Operation], by_index: OperationsByIndex, last_applied: int) -> None:
-        self.operations = in_order
-        self.by_index = by_index
-        self.count = len(in_order)
+    def __init__(self, by_index: OperationsByIndex, last_applied: int) -> None:
+        self.parts = dict(by_index.parts)
         self.last_index = last_applied
         self.kept: dict[int, Operation] = {}
         """The originals of unread operations that have changed, by index."""
@@ -35,14 +32,17 @@ class Capture:
         self.ended = False
 
     def records(self) -> Iterator[Operation]:
-        kept, known = self.kept, self.by_index.get
-        for operation in islice(self.operations, self.count):
-            index = operation.index
-            # Skip operations forgotten before the capture. Those forgotten since then are in ``kept``.
-            record = record_of(operation) if known(index) is operation else None
-            record = kept.pop(index, record)
-            self.drawn = index  # Set last: until then the machine must keep making a copy.
-            if record is not None:
+        kept = self.kept
+        for number, part in self.parts.items():
+            # In this order: an operation is in ``kept`` before it leaves its part.
+            resident = part.copy()
+            removed = [index for index in list(kept) if index >> INDEX_BITS == number]
+            for index in sorted({*resident, *removed}):
+                if index > self.last_index:
+                    return
+                record = record_of(resident[index]) if index in resident else kept[index]
+                record = kept.pop(index, record)
+                self.drawn = index  # Set last: until then the machine must keep making a copy.
                 yield record
 
 
@@ -55,8 +55,8 @@ class Captures:
         self.active: list[Capture] = []
         """Checked before every change, and usually empty."""
 
-    def take(self, in_order: list[Operation], by_index: OperationsByIndex, last_applied: int) -> Capture:
-        capture = Capture(in_order, by_index, last_applied)
+    def take(self, by_index: OperationsByIndex, last_applied: int) -> Capture:
+        capture = Capture(by_index, last_applied)
         self.active = [each for each in self.active if not each.ended]
         self.active.append(capture)
         return capture

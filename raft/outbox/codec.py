@@ -213,14 +213,22 @@ _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
     _HEADS[kind]: msgspec.msgpack.Decoder(made) for made, kind in _KIND_OF.items()
 }
-_SUBMIT_HEAD = _HEADS[SUBMIT]
-_SUBMIT_DECODER = _DECODERS[_SUBMIT_HEAD]
+SUBMIT_HEAD = _HEADS[SUBMIT]
+_SUBMIT_DECODER = _DECODERS[SUBMIT_HEAD]
+
+# Plain tuples decode in half the time of named ones, which matters when entries are applied.
+UNTIMED_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes])
+_PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
+    **_DECODERS,
+    _HEADS[DISPATCH]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int]]]),
+    _HEADS[OUTCOME]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int, int, bytes, str, int]]]),
+}
 
 
 def encode(entry: OutboxEntry) -> bytes:
     if type(entry) is Command and not entry[5] and not entry[6]:
         # Omit unset times, so that older versions can read the entry.
-        return _SUBMIT_HEAD + _ENCODER.encode(entry[:5])
+        return SUBMIT_HEAD + _ENCODER.encode(entry[:5])
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 
@@ -228,9 +236,12 @@ def unknown_entry(what: str) -> UnknownEntry:
     return UnknownEntry(f"{what}, which this version does not know", next_step="install the version that wrote it")
 
 
-def decode(data: bytes) -> OutboxEntry:
-    """Decode a committed entry. Raises :class:`UnknownEntry`: the node must stop, not skip."""
-    decoder = _DECODERS.get(data[:2])
+def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
+    """Decode a committed entry. Raises :class:`UnknownEntry`: the node must stop, not skip.
+
+    With ``plain``, a dispatch, an outcome and their rows have no field names.
+    """
+    decoder = (_PLAIN_DECODERS if plain else _DECODERS).get(data[:2])
     if decoder is None:
         version, kind = (*data[:2], "-", "-")[:2]
         raise unknown_entry(f"outbox entry of format {version} and type {kind}")
@@ -243,7 +254,7 @@ def decode(data: bytes) -> OutboxEntry:
 
 def decode_submission(data: bytes) -> Command:
     """Decode and validate a client's submission before it is appended. Raises :class:`CommandInvalid`."""
-    if data[:2] != _SUBMIT_HEAD:
+    if data[:2] != SUBMIT_HEAD:
         raise CommandInvalid("not a submission of format 1")
     try:
         command: Command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
@@ -305,6 +316,9 @@ def digest(command: Command) -> bytes:
     Length prefixes make the input unambiguous. Times are excluded, so that a script with ``--not-before +10m`` can be
     run again; the first submission's times apply.
     """
-    _, resource, effect, lane, payload, _, _ = command
+    return digest_fields(*command[1:5])
+
+
+def digest_fields(resource: str, effect: str, lane: str, payload: bytes) -> bytes:
     head = f"{len(resource)}:{len(effect)}:{len(lane)}:{resource}{effect}{lane}"
     return hashlib.blake2b(head.encode() + payload, digest_size=16).digest()

@@ -54,7 +54,7 @@ def view(state: OutboxState) -> View:
         {operation_id: _view(operation) for operation_id, operation in state.operations.items()},
         {operation_id: each.not_before_ns for operation_id, each in state.operations.items() if each.not_before_ns},
         state.retention,
-        len(state.ended),
+        len(state.ended) + state.archive.count,
     )
 
 
@@ -87,25 +87,40 @@ def _raise(found: list[str]) -> None:
 
 
 def violations(state: OutboxState) -> Iterator[str]:
-    yield from _index_violations(state)
-    for operation in state.operations.values():
+    archived = list(state.archive)
+    yield from _index_violations(state, archived)
+    yield from _archive_violations(state, archived)
+    for operation in [*state.by_id.values(), *archived]:
         for what in _operation_violations(state, operation):
             yield f"operation {operation.operation_id!r}: {what}"
 
 
-def _index_violations(state: OutboxState) -> Iterator[str]:
+def _archive_violations(state: OutboxState, archived: list[Operation]) -> Iterator[str]:
+    if len(archived) != state.archive.count:
+        yield f"{len(archived)} operations are archived, but the count is {state.archive.count}"
+    if min([each.index for each in archived], default=0) != state.archive.lowest_index():
+        yield "the lowest archived index is wrong"
+    for operation in archived:
+        found = state.operations.get(operation.operation_id)
+        if operation.state not in FINAL:
+            yield f"operation {operation.operation_id!r} is archived while it is {operation.state}"
+        if found is None or found.index != operation.index:
+            yield f"archived operation {operation.operation_id!r} is not found by its id"
+
+
+def _index_violations(state: OutboxState, archived: list[Operation]) -> Iterator[str]:
     """The lookup tables must match the operations, from which a restore rebuilds them."""
-    in_order = list(state.operations.values())
+    in_order = list(state.by_id.values())
     if [operation.index for operation in in_order] != sorted({operation.index for operation in in_order}):
         yield "operations are not in log order, or two share an index"
     if {operation.index: operation for operation in in_order} != state.by_index:
         yield "by_index does not agree with operations"
-    if in_order != [each for each in state.in_order if state.by_index.get(each.index) is each]:
+    if in_order != state.in_order:
         yield "in_order does not agree with operations"
     pending: dict[str, list[int]] = {}
     dead: dict[str, dict[int, Operation]] = {}
     counts: dict[str, dict[OperationState, int]] = {}
-    for operation in in_order:
+    for operation in in_order + archived:
         indexes = pending.setdefault(operation.resource, [])
         letters = dead.setdefault(operation.resource, {})
         counts.setdefault(operation.resource, dict.fromkeys(OperationState, 0))[operation.state] += 1
@@ -122,14 +137,15 @@ def _index_violations(state: OutboxState) -> Iterator[str]:
     final = sorted([each for each in in_order if each.state in FINAL], key=lambda each: (each.finished_ns, each.index))
     if sorted(state.ended, key=lambda each: (each.finished_ns, each.index)) != final:
         yield "ended does not agree with operations"
-    if any(before.finished_ns > after.finished_ns for before, after in pairwise(state.ended)):
+    if any(before.finished_ns > after.finished_ns for before, after in pairwise([*archived, *state.ended])):
         yield "ended is not sorted by finish time"
     if {name: each for name, each in state.counts.items() if any(each.values())} != counts:
         yield f"counts are {state.counts}, and counting gives {counts}"
-    for operation_id, operation in state.operations.items():
+    for operation_id, operation in state.by_id.items():
         if operation.operation_id != operation_id:
             yield f"operation {operation.operation_id!r} is stored under {operation_id!r}"
-    if state.terms != sum_of(other_terms(state) + sum([operation_terms(operation) for operation in in_order])):
+    blocks = sum([block.term for block in state.archive.blocks.values()])
+    if state.terms != sum_of(other_terms(state) + blocks + sum([operation_terms(operation) for operation in in_order])):
         yield "the sum of terms differs from the recomputed sum"
 
 

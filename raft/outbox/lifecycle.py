@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from msgspec import DecodeError
 
 from ..core.entry import Entry
 from ..core.token import FencingToken
 from .bookkeeping import (
     FENCED,
     begin_change,
+    expand,
     finish_change,
     is_certainly_unapplied,
     is_current,
@@ -16,11 +19,24 @@ from .bookkeeping import (
     remember,
     trim_history,
 )
-from .codec import Activation, Command, Dispatch, Election, Outcome, OutcomeRow, digest, unknown_entry
+from .codec import (
+    SUBMIT_HEAD,
+    UNTIMED_DECODER,
+    Activation,
+    Command,
+    Dispatch,
+    Election,
+    Outcome,
+    OutcomeRow,
+    digest,
+    unknown_entry,
+)
 from .operation import HistoryRow, Operation, OperationState
+from .operation_id import id_bound
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import arrow_check, counters_term, course_term, record_term, row_term, submission_term, sum_of
+from .tables import ID_PARTS, INDEX_BITS
 from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger, Verdict
 
 _COMMITTED = OperationState.COMMITTED
@@ -41,6 +57,7 @@ _TRIGGERS = {
 _UNSURE = frozenset({int(Verdict.UNANSWERED), int(Verdict.UNHEARD)})
 _FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
 _VERDICTS = frozenset(int(verdict) for verdict in Verdict)
+_NO_ROWS: list[HistoryRow] = []
 _new_tuple = tuple.__new__  # A named tuple without its Python-level __new__: half the time, per row.
 
 
@@ -81,7 +98,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         index,
         entry.term,
         time_ns,
-        history=[_new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
+        rows=[_new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
         place=index,
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
@@ -92,6 +109,41 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
     return result
 
 
+def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[Any], due_ns: int) -> None:
+    """Apply the entries from ``len(results)`` on, as compact operations, while they submit new ids without times.
+
+    Stops after an entry of time ``due_ns`` or later. This is the hot path: ``place_operation`` is inlined.
+    """
+    decode, archived = UNTIMED_DECODER.decode, state.archive.get
+    by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
+    old_ids = id_bound(state.forgotten_ids_ns) if state.forgotten_ids_ns else ""
+    current, part_end = None, 0
+    for position in range(len(results), len(entries)):
+        index, term, _, time_ns, data = entries[position]
+        if data[:2] != SUBMIT_HEAD:
+            return
+        try:
+            operation_id, resource, effect, lane, payload = decode(data[2:])
+        except DecodeError:
+            return
+        ids = by_id[hash(operation_id) & mask]
+        if operation_id in ids or archived(operation_id):
+            return
+        if operation_id <= old_ids and is_expired(state, operation_id):
+            return
+        if resource != current:
+            current, counts, pending = resource, state.counts_of(resource), state.pending[resource]
+        if index >= part_end:
+            part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
+        ids[operation_id] = part[index] = pending[index] = operation = Operation(
+            operation_id, resource, effect, lane, payload, b"", index, term, time_ns, rows=_NO_ROWS, place=index
+        )
+        counts[_COMMITTED] += 1
+        results.append(_new_tuple(SubmitResult, (operation, False, False)))
+        if time_ns >= due_ns:
+            return
+
+
 def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list[Operation]:
     resource, token, rows = dispatch
     pending = state.pending.get(resource)
@@ -100,7 +152,8 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
     counts, captures = state.counts[resource], state.captures
     index, time_ns = entry.index, entry.time_ns
     arrow, terms = arrow_check(index, time_ns, _DISPATCHED, token), state.terms
-    changed = []
+    shared = [_new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
+    changed, expanded = [], []
     for operation_index, attempt in rows:
         operation = pending.get(operation_index)
         if operation is None or operation.attempt + 1 != attempt or operation.state not in _ON_DISPATCH:
@@ -113,23 +166,27 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
         operation.state = _DISPATCHED
         operation.attempt = attempt
         operation.token = token
+        changed.append(operation)
+        if not operation.stored_digest:
+            operation.rows = shared
+            continue
         if operation.next_try_ns:
             terms -= counters_term(operation)
             operation.next_try_ns = 0
             terms += counters_term(operation)
-        operation.history.append(_new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
+        operation.rows.append(_new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
         terms += row_term(arrow, operation_index, attempt, "")
-        changed.append(operation)
+        expanded.append(operation)
     state.terms = sum_of(terms)
     counts[_DISPATCHED] += len(changed)
-    trim_history(state, changed)
+    trim_history(state, expanded)
     return changed
 
 
 def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Operation]:
     resource, token, rows = outcome
     if not _VERDICTS.issuperset([row[2] for row in rows]):
-        verdict = next(row.verdict for row in rows if row.verdict not in _VERDICTS)
+        verdict = next(row[2] for row in rows if row[2] not in _VERDICTS)
         raise unknown_entry(f"outcome at index {entry.index} with verdict {verdict}")
     pending, dead = state.pending.get(resource), state.dead.get(resource)
     if not pending and not dead:
@@ -141,26 +198,39 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
     index, time_ns = entry.index, entry.time_ns
     arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
     terms = 0  # Successes only; _fail() adds its own.
-    changed = []
+    success = _new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
+    dispatched = shared = _NO_ROWS
+    changed, expanded, compact = [], [], []
     for row in rows:
-        operation = pending.get(row[0]) or dead.get(row[0])
+        operation_index, attempt, verdict, result, _, _ = row
+        operation = pending.get(operation_index) or dead.get(operation_index)
         if operation is None:  # Unknown here, or final: the first success has won.
             continue
         if captures.active:
             captures.keep(operation)
-        if row[2]:
-            if current and _fail(state, entry, token, operation, row):
+        if verdict:
+            if current and _fail(state, entry, token, operation, OutcomeRow(*row)):
                 changed.append(operation)
             continue
+        changed.append(operation)
+        operation.result = result
+        if not operation.stored_digest and attempt == 1 and operation.token == token:
+            if operation.rows is not dispatched:
+                dispatched, shared = operation.rows, [*operation.rows, success]
+            del pending[operation_index]
+            operation.state = _SUCCEEDED
+            operation.finished_ns = time_ns
+            operation.rows = shared
+            compact.append(operation)
+            continue
         # A success counts whatever its attempt or leader: the effect has happened.
-        attempt = row[1]
+        expand(state, operation)
         counts[operation.state] -= 1
         if operation.state is _DEAD:
-            del dead[row[0]]
+            del dead[operation_index]
         else:
-            del pending[row[0]]
+            del pending[operation_index]
         operation.state = _SUCCEEDED
-        operation.result = row[3]
         operation.error = ""
         if operation.next_try_ns:
             terms -= counters_term(operation)
@@ -173,12 +243,15 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
         if operation.token is None or token > operation.token:
             operation.token = token
         counts[_SUCCEEDED] += 1
-        operation.history.append(_new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
-        terms += row_term(arrow, row[0], attempt, note, row[3])
+        operation.rows.append(_new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
+        terms += row_term(arrow, operation_index, attempt, note, result)
         state.ended.append(operation)
-        changed.append(operation)
+        expanded.append(operation)
+    state.ended += compact
+    counts[_DISPATCHED] -= len(compact)
+    counts[_SUCCEEDED] += len(compact)
     state.terms = sum_of(state.terms + terms)
-    trim_history(state, changed)
+    trim_history(state, expanded)
     return changed
 
 

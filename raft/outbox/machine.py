@@ -6,31 +6,37 @@ so an entry that a deposed leader prepared can still become a no-op.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any
 
+from google_crc32c import extend as crc_extend
+
+from ..core.contents import Contents
 from ..core.entry import Entry
 from . import codec, lifecycle, operator_requests, retention
 from .lifecycle import Expired, SubmitResult
+from .sealing import seal
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
 from .state_digest import digest_of
 
 __all__ = ["Expired", "OutboxMachine", "SubmitResult"]
 
-_RULES: dict[type, Callable[[OutboxState, Entry, Any], Any]] = {
-    codec.Command: lifecycle.apply_command,
-    codec.Dispatch: lifecycle.apply_dispatch,
-    codec.Outcome: lifecycle.apply_outcome,
-    codec.Activation: lifecycle.apply_activation,
-    codec.Election: lifecycle.apply_election,
-    codec.Cancel: operator_requests.apply_cancel,
-    codec.Redrive: operator_requests.apply_redrive,
-    codec.Resolve: operator_requests.apply_resolve,
-    codec.Discard: operator_requests.apply_discard,
-    codec.Expiry: operator_requests.apply_expiry,
-    codec.Tick: lambda state, entry, tick: None,  # Only advances cluster time.
-    codec.Retention: retention.apply_retention,
+_NEVER = 1 << 64
+
+_RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
+    codec.SUBMIT: lifecycle.apply_command,
+    codec.DISPATCH: lifecycle.apply_dispatch,
+    codec.OUTCOME: lifecycle.apply_outcome,
+    codec.ACTIVATION: lifecycle.apply_activation,
+    codec.ELECTION: lifecycle.apply_election,
+    codec.CANCEL: operator_requests.apply_cancel,
+    codec.REDRIVE: operator_requests.apply_redrive,
+    codec.RESOLVE: operator_requests.apply_resolve,
+    codec.DISCARD: operator_requests.apply_discard,
+    codec.EXPIRY: operator_requests.apply_expiry,
+    codec.TICK: lambda state, entry, tick: None,  # Only advances cluster time.
+    codec.RETENTION: retention.apply_retention,
 }
 
 
@@ -43,16 +49,39 @@ class OutboxMachine(OutboxState):
         Returns :class:`SubmitResult` or :class:`Expired` for a command, None for Election, Tick and Retention, and
         otherwise the changed operations.
         """
-        decoded = codec.decode(entry.data)
-        if entry.index <= self.last_applied:
-            raise AssertionError(f"entry {entry.index} applied after {self.last_applied}")
-        result = _RULES[type(decoded)](self, entry, decoded)
-        self.last_applied = entry.index
-        if entry.time_ns > self.cluster_time_ns:
-            self.cluster_time_ns = entry.time_ns
-        if self.ended and any(self.retention):
-            retention.forget_old(self)
-        return result
+        return self.apply_batch([entry])[0]
+
+    def apply_batch(self, entries: list[Entry]) -> list[Any]:
+        """The same as applying the entries one by one. After an error, ``last_applied`` tells how far it got."""
+        results: list[Any] = []
+        due_ns = retention.next_due_ns(self) or _NEVER
+        while (start := len(results)) < len(entries):
+            entry, ended = entries[start], len(self.ended)
+            if entry.index <= self.last_applied:
+                raise AssertionError(f"entry {entry.index} applied after {self.last_applied}")
+            submission = entry.data[:2] == codec.SUBMIT_HEAD
+            if submission and self.compact:
+                lifecycle.apply_new_commands(self, entries, results, due_ns)
+            if len(results) == start:
+                decoded = codec.decode(entry.data, plain=True)
+                results.append(_RULES[entry.data[1]](self, entry, decoded))
+            if self.compact:
+                for entry in entries[start : len(results)]:  # Leaves ``entry`` at the last one.
+                    self.inputs = crc_extend(self.inputs, entry[4])
+                if len(self.ended) > ended:
+                    seal(self, len(self.ended) - ended)
+            self.last_applied = entry.index
+            if entry.time_ns > self.cluster_time_ns:
+                self.cluster_time_ns = entry.time_ns
+            if not submission and entry.data[1] != codec.DISPATCH:
+                due_ns = retention.next_due_ns(self) or _NEVER
+            if due_ns <= self.cluster_time_ns:
+                retention.forget_old(self)
+                due_ns = retention.next_due_ns(self) or _NEVER
+        return results
+
+    def level_raised(self, level: int, index: int) -> None:
+        self.compact = level >= 2
 
     def remembers_from(self) -> int:
         """The index below which every command is final and forgotten; 0 if none is, or retention is off.
@@ -61,22 +90,16 @@ class OutboxMachine(OutboxState):
         """
         if not self.forgotten or not any(self.retention):
             return 0
-        return self.by_index.first() or self.last_applied + 1
+        lowest = min(filter(None, (self.by_index.first(), self.archive.lowest_index())), default=0)
+        return lowest or self.last_applied + 1
 
     def next_forgetting_ns(self) -> int:
         """Cluster time at which the next operation is to be forgotten; 0 if none is."""
-        if not self.ended:
-            return 0
-        window_ns, ended_max = self.retention.age_limit_ns, self.retention.ended_max
-        ended_ns = self.ended[0].finished_ns
-        due = [ended_ns + window_ns] if window_ns else []
-        if ended_max and len(self.ended) > ended_max:
-            due.append(ended_ns + retention.COUNT_AGE_NS)
-        return min(due, default=0)
+        return retention.next_due_ns(self)
 
-    def snapshot(self) -> Iterator[bytes]:
+    def snapshot(self) -> Contents:
         """The state as chunks. Captured now; may be consumed later and on another thread."""
-        return CapturedChunks(self)
+        return Contents(list(self.archive.volumes), CapturedChunks(self))
 
     prepare = staticmethod(load)
 
@@ -100,6 +123,6 @@ class OutboxMachine(OutboxState):
     def state_hash(self) -> bytes:
         """16 bytes, equal on two replicas exactly if their states are equal (up to collision)."""
         tail = b""
-        for tail in self.snapshot():  # noqa: B007 - the last one holds the digest of all before it
+        for tail in self.snapshot().body:  # noqa: B007 - the last one holds the digest of all before it
             pass
         return tail[1:]

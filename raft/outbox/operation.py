@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from ..core.token import FencingToken
+from .codec import digest_fields
 
 
 class OperationState(StrEnum):
@@ -42,15 +43,21 @@ class HistoryRow(NamedTuple):
     note: str
 
 
-class Operation(Struct, array_like=True, eq=False):
-    """Snapshots store these fields in this order: add new ones at the end, with a default."""
+class Operation(Struct, array_like=True, eq=False, gc=False):
+    """Snapshots store these fields in this order: add new ones at the end, with a default.
+
+    From feature level 2 an operation is *compact* for as long as it heads straight for a success at its first attempt:
+    its digest and first history row are derived, and it shares the other rows with its batch. Any other change
+    *expands* it.
+    """
 
     operation_id: str
     resource: str
     effect: str
     lane: str
     payload: bytes
-    digest: bytes
+    stored_digest: bytes
+    """Empty exactly if the operation is compact."""
     index: int
     term: int
     submitted_ns: int
@@ -68,7 +75,8 @@ class Operation(Struct, array_like=True, eq=False):
     error: str = ""
     next_try_ns: int = 0
     finished_ns: int = 0
-    history: list[HistoryRow] = field(default_factory=list)
+    rows: list[HistoryRow] = field(default_factory=list)
+    """The stored history. While the operation is compact, the list is shared and never changed in place."""
     place: int = 0
     """The position in its lane: its index, or that of its latest redrive."""
     not_before_ns: int = 0
@@ -77,3 +85,13 @@ class Operation(Struct, array_like=True, eq=False):
     """Cluster time of the cancellation request, or 0."""
     unsure: bool = False
     """An unanswered attempt may have been applied, and later refusals cannot rule that out."""
+
+    @property
+    def digest(self) -> bytes:
+        return self.stored_digest or digest_fields(self.resource, self.effect, self.lane, self.payload)
+
+    @property
+    def history(self) -> list[HistoryRow]:
+        if self.stored_digest:
+            return self.rows
+        return [HistoryRow(self.index, self.submitted_ns, OperationState.COMMITTED, 0, None, ""), *self.rows]

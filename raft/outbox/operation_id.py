@@ -20,3 +20,17 @@ def believed_time_ns(operation_id: str, cluster_time_ns: int) -> int:
     """The id's timestamp, or 0 if it is too far ahead of ``cluster_time_ns``."""
     time_ns = time_in_id_ns(operation_id)
     return time_ns if time_ns <= cluster_time_ns + FUTURE_NS_MAX else 0
+
+
+def latest_believed_ns(ids: list[str], cluster_time_ns: int) -> int:
+    """The highest :func:`believed_time_ns` of the ids. Timestamps sort like their digits, so one id usually decides."""
+    for operation_id in sorted([each for each in ids if each[14:15] == "7"], key=str.lower, reverse=True):
+        if time_ns := believed_time_ns(operation_id, cluster_time_ns):
+            return time_ns
+    return 0
+
+
+def id_bound(time_ns: int) -> str:
+    """An id that sorts after this string has no timestamp, or one after ``time_ns``."""
+    digits = f"{time_ns // 1_000_000:012x}"
+    return f"{digits[:8]}-{digits[8:]}~"

@@ -7,24 +7,31 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import NamedTuple
 
 import msgspec
 
+from ..core.contents import Contents, Volume, VolumeName
 from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
+from .blocks import Block
 from .codec import Activation, Retention
 from .operation import FINAL, Operation
+from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import operation_terms, other_terms, sum_of
 
-FORMAT_VERSION = 3
-"""Version 2 added ``Head.terms``. Version 3 added retention and the operation fields after ``history``."""
+FORMAT_VERSION = 4
+"""Version 2 added ``Head.terms``. Version 3 added retention and the operation fields after ``rows``.
+Version 4 added the archive and compact operations; below feature level 2, version 3 is written."""
 OPERATIONS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
 """The target size of a chunk. Encoding one holds the GIL, which blocks the node's loop."""
 
 _HEAD = b"H"
 _OPERATIONS = b"O"
+_ARCHIVE = b"A"
+_BLOCK = b"B"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
 
@@ -41,6 +48,14 @@ class Head(NamedTuple):
     retention: Retention = Retention()
     forgotten: int = 0
     forgotten_ids_ns: int = 0
+
+
+class ArchiveHead(NamedTuple):
+    first: int
+    skipped: int
+    unsealed: int
+    inputs: int
+    volumes: list[VolumeName]
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -68,8 +83,8 @@ class CapturedChunks(Iterator[bytes]):
     """The chunks of the state as it is now. May be consumed later, once, on any thread."""
 
     def __init__(self, state: OutboxState) -> None:
-        self._capture = state.captures.take(state.in_order, state.by_index, state.last_applied)
-        self._chunks = encode_state(head_of(state), self._capture.records())
+        self._capture = state.captures.take(state.by_index, state.last_applied)
+        self._chunks = encode_state(head_of(state), self._capture.records(), _archive_chunks(state))
 
     def __next__(self) -> bytes:
         try:
@@ -82,17 +97,27 @@ class CapturedChunks(Iterator[bytes]):
         self._capture.ended = True  # Abandoned: the machine can stop making copies for it.
 
 
-def encode_state(head: Head, records: Iterable[Operation]) -> Iterator[bytes]:
+def _archive_chunks(state: OutboxState) -> Iterator[bytes] | None:
+    if not state.compact:
+        return None
+    archive = state.archive
+    names, loose = [volume.name for volume in archive.volumes], [block.volume for block in archive.loose]
+    head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
+    return chain([_ARCHIVE + _ENCODER.encode(head)], (_BLOCK + each.read(0, each.name.size) for each in loose))
+
+
+def encode_state(head: Head, records: Iterable[Operation], archive: Iterable[bytes] | None = None) -> Iterator[bytes]:
     """Lazily encode the chunks of a snapshot."""
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
-    for chunk in _body(head, records):
+    for chunk in _body(head, records, archive):
         hasher.update(chunk)
         yield chunk
     yield _TAIL + hasher.digest()
 
 
-def _body(head: Head, records: Iterable[Operation]) -> Iterator[bytes]:
-    yield _HEAD + bytes((FORMAT_VERSION,)) + _ENCODER.encode(head)
+def _body(head: Head, records: Iterable[Operation], archive: Iterable[bytes] | None) -> Iterator[bytes]:
+    yield _HEAD + bytes((3 if archive is None else 4,)) + _ENCODER.encode(head)
+    yield from archive or ()
     part: list[Operation] = []
     size = 0
     for record in records:
@@ -109,10 +134,15 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     """Decode a snapshot and verify its digests. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
     state = OutboxState()
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
-    stream = iter(chunks)
+    contents = Contents.of(chunks)
+    stream = iter(contents.body)
     first = next(stream, b"")
     head = _load_head(state, first)
     hasher.update(first)
+    skipped = 0
+    if first[1] >= 4:
+        hasher.update(second := next(stream, b""))
+        skipped = _load_archive(state, second, list(contents.volumes))
     for chunk in stream:
         kind = chunk[:1]
         if kind == _TAIL:
@@ -120,10 +150,13 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
             _check_terms(state, head)
             _arrange(state)
             return state
-        if kind != _OPERATIONS:
-            raise _corrupt(f"a chunk of kind {kind!r}")
         hasher.update(chunk)
-        _load_operations(state, chunk)
+        if kind == _BLOCK and state.compact:
+            _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
+        elif kind == _OPERATIONS:
+            _load_operations(state, chunk)
+        else:
+            raise _corrupt(f"a chunk of kind {kind!r}")
     raise _corrupt("it ends before its last chunk")
 
 
@@ -150,6 +183,36 @@ def _load_head(state: OutboxState, chunk: bytes) -> Head:
     if (head.terms < 0) is (chunk[1] > 1):
         raise _corrupt(f"a sum of terms in a head of format {chunk[1]}: {head.terms}")
     return head
+
+
+def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> int:
+    """Read the head of each block in the volumes. Returns how many operations of the first block are forgotten."""
+    try:
+        head = msgspec.msgpack.decode(chunk[1:], type=ArchiveHead)
+    except msgspec.DecodeError as error:
+        raise _corrupt(f"the head of its archive cannot be decoded: {error}") from error
+    if head.volumes != [volume.name for volume in volumes]:
+        raise _corrupt("it does not come with the volumes that it refers to")
+    state.compact, state.unsealed, state.inputs, state.archive.first = True, head.unsealed, head.inputs, head.first
+    state.archive.volumes.extend(volumes)
+    for volume in volumes:
+        number, offset = volume.name.number, 0
+        while offset < volume.name.size:
+            block = Block(volume, offset)
+            if number >= head.first:
+                _load_block(state, block, head.skipped)
+            number, offset = number + 1, offset + block.size
+    return head.skipped
+
+
+def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
+    head = block.head()
+    state.archive.register(block, head)
+    state.terms += block.term
+    for run in head.runs:
+        state.counts_of(run.resource)[run.state] += run.length
+    while state.archive.count and state.archive.skipped < skipped:
+        forget_run(state)
 
 
 def _load_operations(state: OutboxState, chunk: bytes) -> None:

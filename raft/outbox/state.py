@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
+from .archive import Archive
 from .capture import Captures
 from .codec import Activation, Election, Retention
 from .operation import TERMINAL, Operation, OperationState
-from .tables import OperationsById, OperationsByIndex
+from .tables import ID_PARTS, INDEX_BITS, OperationsById, OperationsByIndex, Remembered
 
 EVENTS_KEPT = 100
 """How many elections, and how many activations, the state remembers."""
-
-
-_FREED_AT_ONCE = 4096
 
 
 class ElectionRecord(NamedTuple):
@@ -36,17 +34,24 @@ class OutboxState:
     """Plain data, changed only by the outbox's rules."""
 
     def __init__(self) -> None:
-        self.operations = OperationsById()
-        """Every operation, by operation id, in log order."""
+        self.compact = False
+        """Whether operations are compact and get archived: from feature level 2."""
+        self.by_id = OperationsById()
         self.by_index = OperationsByIndex()
-        self.in_order: list[Operation] = []
-        """Also has forgotten operations until a sweep. Only appended to or replaced: snapshot threads read it."""
+        """These two have the *resident* operations: all that are not archived."""
+        self.archive = Archive()
+        self.operations = Remembered(self.by_id, self.archive)
+        """Every operation, by operation id."""
+        self.unsealed = 0
+        """The weight of the operations that have finished since the last block was sealed."""
+        self.inputs = 0
+        """A running checksum of the entries applied, which stands in for compact operations in the digest."""
         self.pending: dict[str, dict[int, Operation]] = {}
         """Unfinished operations by resource and index, in place order."""
         self.dead: dict[str, dict[int, Operation]] = {}
         """By resource, then by index: the dead letters."""
         self.ended: deque[Operation] = deque()
-        """Final operations, in the order they finished."""
+        """Resident final operations, in the order they finished. Archived ones finished no later."""
         self.retention = Retention()
         self.forgotten = 0
         """How many operations were forgotten."""
@@ -72,32 +77,48 @@ class OutboxState:
         firsts = [next(iter(pending.values())).place for pending in self.pending.values() if pending]
         return min(firsts) - 1 if firsts else self.last_applied
 
-    def place_operation(self, operation: Operation) -> None:
-        """Add an operation to all tables and counts."""
-        self.operations[operation.operation_id] = operation
-        self.by_index[operation.index] = operation
-        self.in_order.append(operation)
-        resource, state = operation.resource, operation.state
+    @property
+    def in_order(self) -> list[Operation]:
+        """The resident operations, in log order."""
+        return [operation for part in self.by_index.parts.values() for operation in part.values()]
+
+    def counts_of(self, resource: str) -> dict[OperationState, int]:
+        """Creates the resource's tables if it has none."""
         counts = self.counts.get(resource)
         if counts is None:
             counts = self.counts[resource] = dict.fromkeys(OperationState, 0)
             self.pending[resource] = {}
             self.dead[resource] = {}
-        counts[state] += 1
+        return counts
+
+    def place_operation(self, operation: Operation) -> None:
+        """Add an operation to all tables and counts."""
+        self.by_id[operation.operation_id] = operation
+        self.by_index[operation.index] = operation
+        resource, state = operation.resource, operation.state
+        self.counts_of(resource)[state] += 1
         if state not in TERMINAL:
             self.pending[resource][operation.index] = operation
         elif state is OperationState.DEAD:
             self.dead[resource][operation.index] = operation
 
+    def remove_operations(self, operations: list[Operation]) -> None:
+        """Remove final operations from the two resident tables."""
+        if self.captures.active:
+            for operation in operations:
+                self.captures.keep(operation)
+        by_id, by_index, mask = self.by_id.parts, self.by_index.parts, ID_PARTS - 1
+        for operation in operations:
+            operation_id, index = operation.operation_id, operation.index
+            part = by_index[index >> INDEX_BITS]
+            del by_id[hash(operation_id) & mask][operation_id], part[index]
+            if not part:
+                del by_index[index >> INDEX_BITS]
+
     def discard(self) -> None:
         """Free the state in small steps. Freeing it at once would hold the GIL throughout."""
-        being_read = any(not capture.ended for capture in self.captures.active)
-        if not being_read:  # An open capture still needs this table.
-            self.by_index.discard()
-        in_order, self.in_order = self.in_order, []
-        while in_order and not being_read:
-            del in_order[-_FREED_AT_ONCE:]
+        self.by_index.discard()  # Leaves the parts intact for open captures.
         self.pending.clear()
         self.dead.clear()
         self.ended.clear()
-        self.operations.discard()
+        self.by_id.discard()

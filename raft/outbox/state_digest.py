@@ -3,6 +3,9 @@
 The digest is a sum of *terms*: one per submission, one per later history row, and a few others. Each change adds and
 subtracts its terms, so the digest is available at any index without a scan. Loading a snapshot recomputes it.
 
+Compact operations have no terms. A checksum of the entries and the counts stand in for them until they are archived;
+from then on their block has a term.
+
 A term is the square of a CRC-32C, modulo 2**64. A CRC alone is linear, so values swapped between two operations would
 cancel out. The digest detects accidents, not attacks.
 """
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
 
 DIGEST_VERSION = 2
 """Increment it whenever the computation changes. Digests of different versions are not compared."""
+COMPACT_DIGEST_VERSION = 3
 
 DIGEST_BYTES = 8
 
@@ -46,7 +50,7 @@ _NO_TOKEN = FencingToken(0, 0)
 def submission_term(operation: Operation) -> int:
     """The term for the immutable fields. ``operation.digest`` covers resource, effect, lane and payload."""
     head = _OPERATION(operation.index, operation.term, operation.submitted_ns)
-    crc = _crc_of(head + operation.digest + operation.operation_id.encode())
+    crc = _crc_of(head + operation.stored_digest + operation.operation_id.encode())
     return crc * crc
 
 
@@ -93,6 +97,8 @@ def kept_row_term(operation: Operation, row: HistoryRow) -> int:
 
 
 def operation_terms(operation: Operation) -> int:
+    if not operation.stored_digest:
+        return 0
     total = submission_term(operation) + counters_term(operation) + course_term(operation)
     for row in operation.history[1:]:
         total += kept_row_term(operation, row)
@@ -113,7 +119,7 @@ def sum_of(total: int) -> int:
 
 
 def digest_of(state: OutboxState) -> bytes:
-    """:data:`DIGEST_VERSION` and eight bytes. Different states collide with a probability of about 2**-32."""
+    """The version and eight bytes. Different states collide with a probability of about 2**-32."""
     summary = _SUMMARY(
         state.terms & _MASK,
         len(state.operations),
@@ -122,4 +128,8 @@ def digest_of(state: OutboxState) -> bytes:
         state.forgotten,
         state.forgotten_ids_ns,
     )
-    return bytes((DIGEST_VERSION,)) + hashlib.blake2b(summary, digest_size=DIGEST_BYTES).digest()
+    if state.compact:
+        counts = sorted((name, list(each.values())) for name, each in state.counts.items() if any(each.values()))
+        summary += _encode((state.inputs, state.unsealed, counts))
+    version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION
+    return bytes((version,)) + hashlib.blake2b(summary, digest_size=DIGEST_BYTES).digest()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator, Mapping, MutableMapping
 
+from .archive import Archive
 from .operation import Operation
 
 ID_PARTS = 128
@@ -15,38 +16,38 @@ INDEX_BITS = 13
 class OperationsById(MutableMapping[str, Operation]):
     """Sharded by hash, which differs between processes. Iteration is always in log order."""
 
-    __slots__ = ("_parts",)
+    __slots__ = ("parts",)
 
     def __init__(self) -> None:
-        self._parts: tuple[dict[str, Operation], ...] = tuple([{} for _ in range(ID_PARTS)])
+        self.parts: tuple[dict[str, Operation], ...] = tuple([{} for _ in range(ID_PARTS)])
 
     def __getitem__(self, operation_id: str) -> Operation:
-        return self._parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
+        return self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
 
     def get(self, operation_id: str, default: Operation | None = None) -> Operation | None:  # type: ignore[override]
-        return self._parts[hash(operation_id) & (ID_PARTS - 1)].get(operation_id, default)
+        return self.parts[hash(operation_id) & (ID_PARTS - 1)].get(operation_id, default)
 
     def __contains__(self, operation_id: object) -> bool:
-        return operation_id in self._parts[hash(operation_id) & (ID_PARTS - 1)]
+        return operation_id in self.parts[hash(operation_id) & (ID_PARTS - 1)]
 
     def __setitem__(self, operation_id: str, operation: Operation) -> None:
-        self._parts[hash(operation_id) & (ID_PARTS - 1)][operation_id] = operation
+        self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id] = operation
 
     def __delitem__(self, operation_id: str) -> None:
-        del self._parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
+        del self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return sum(map(len, self.parts))
 
     def __iter__(self) -> Iterator[str]:
         """Sorts all operations, so keep it off the hot path."""
-        items = [item for part in self._parts for item in part.items()]
+        items = [item for part in self.parts for item in part.items()]
         items.sort(key=lambda item: item[1].index)
         return iter([operation_id for operation_id, _ in items])
 
     def discard(self) -> None:
         """Empty it an operation at a time."""
-        for part in self._parts:
+        for part in self.parts:
             while part:
                 part.popitem()
 
@@ -54,49 +55,82 @@ class OperationsById(MutableMapping[str, Operation]):
 class OperationsByIndex(MutableMapping[int, Operation]):
     """Sharded by index range. Iterates in log order, provided that insertion was in log order."""
 
-    __slots__ = ("_parts",)
+    __slots__ = ("parts",)
 
     def __init__(self) -> None:
-        self._parts: dict[int, dict[int, Operation]] = {}
+        self.parts: dict[int, dict[int, Operation]] = {}
 
     def __getitem__(self, index: int) -> Operation:
-        part = self._parts.get(index >> INDEX_BITS)
+        part = self.parts.get(index >> INDEX_BITS)
         if part is None:
             raise KeyError(index)
         return part[index]
 
     def get(self, index: int, default: Operation | None = None) -> Operation | None:  # type: ignore[override]
-        part = self._parts.get(index >> INDEX_BITS)
+        part = self.parts.get(index >> INDEX_BITS)
         return default if part is None else part.get(index, default)
 
     def __contains__(self, index: object) -> bool:
         return isinstance(index, int) and self.get(index) is not None
 
     def __setitem__(self, index: int, operation: Operation) -> None:
-        part = self._parts.get(index >> INDEX_BITS)
+        part = self.parts.get(index >> INDEX_BITS)
         if part is None:
-            part = self._parts[index >> INDEX_BITS] = {}
+            part = self.parts[index >> INDEX_BITS] = {}
         part[index] = operation
 
     def __delitem__(self, index: int) -> None:
-        part = self._parts[index >> INDEX_BITS]
+        part = self.parts[index >> INDEX_BITS]
         del part[index]
         if not part:  # An emptied dict keeps its memory.
-            del self._parts[index >> INDEX_BITS]
+            del self.parts[index >> INDEX_BITS]
+
+    def beyond(self, cursor: float, sign: int) -> Iterator[Operation]:
+        """The operations with ``sign * index > cursor``, in ascending order of that product."""
+        for part in list(self.parts.values())[::sign]:
+            if sign * next(reversed(part) if sign > 0 else iter(part)) > cursor:
+                yield from (each for each in list(part.values())[::sign] if sign * each.index > cursor)
 
     def first(self) -> int:
         """The oldest index, or 0 if there is none."""
-        for part in self._parts.values():
+        for part in self.parts.values():
             return next(iter(part))
         return 0
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts.values()))
+        return sum(map(len, self.parts.values()))
 
     def __iter__(self) -> Iterator[int]:
-        return iter([index for part in self._parts.values() for index in part])
+        return iter([index for part in self.parts.values() for index in part])
 
     def discard(self) -> None:
         """Empty it a part at a time."""
-        while self._parts:
-            self._parts.popitem()
+        while self.parts:
+            self.parts.popitem()
+
+
+class Remembered(Mapping[str, Operation]):
+    """Resident and archived operations by id. An archived one is decoded anew for each lookup."""
+
+    def __init__(self, resident: OperationsById, archive: Archive) -> None:
+        self._resident = resident
+        self._archive = archive
+
+    def get(self, operation_id: str) -> Operation | None:  # type: ignore[override]
+        part = self._resident.parts[hash(operation_id) & (ID_PARTS - 1)]
+        return part.get(operation_id) or self._archive.get(operation_id)
+
+    def __getitem__(self, operation_id: str) -> Operation:
+        operation = self.get(operation_id)
+        if operation is None:
+            raise KeyError(operation_id)
+        return operation
+
+    def __len__(self) -> int:
+        return len(self._resident) + self._archive.count
+
+    def __iter__(self) -> Iterator[str]:
+        """In log order. Reads the whole archive, so a node never does this."""
+        found = [(each.index, each.operation_id) for part in self._resident.parts for each in part.values()]
+        found += [member[:2] for number in self._archive.blocks for member in self._archive.members(number)]
+        return iter([operation_id for _, operation_id in sorted(found)])

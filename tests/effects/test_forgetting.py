@@ -102,9 +102,9 @@ def repeated_after_a_round() -> None:
 
 def test_what_may_be_attempted_again_is_recognised_after_every_round() -> None:
     repeated_after_a_round()
-    for wrong in ("self.last_applied + 1", "self.by_index.first() + 1"):
+    for wrong in ("self.last_applied + 1", "lowest + 1"):
         with (
-            planted(OutboxMachine.remembers_from, "self.by_index.first() or self.last_applied + 1", wrong),
+            planted(OutboxMachine.remembers_from, "lowest or self.last_applied + 1", wrong),
             pytest.raises(AssertionError, match="'h'"),
         ):
             repeated_after_a_round()

@@ -277,45 +277,45 @@ def test_the_age_of_an_operation_counts_from_its_first_attempt_or_from_earlier()
     assert age_ns(old, 1000) == 0
     old.attempt, old.lost = 3, 1
     rows = [HistoryRow(place, 200 * place, OperationState.DISPATCHED, place, None, "") for place in (1, 2, 3)]
-    old.history += rows
+    old.rows += rows
     assert age_ns(old, 1000) == 800
     # What fell out of the middle of a long history may have been the first attempt.
-    del old.history[-3]
+    del old.rows[-3]
     assert age_ns(old, 1000) == 900
 
 
 def test_the_age_of_a_redriven_one_counts_from_its_first_attempt_since() -> None:
     old = operation(7)
     old.submitted_ns, old.attempt, old.place = 100, 1, 20
-    old.history += [
+    old.rows += [
         HistoryRow(8, 200, OperationState.DISPATCHED, 1, None, ""),
         HistoryRow(9, 300, OperationState.DEAD, 1, None, "503"),
         HistoryRow(20, 5000, OperationState.COMMITTED, 1, None, "redriven"),
     ]
     assert age_ns(old, 9000) == 0, "however long it has waited since"
     old.attempt, old.lost = 3, 1
-    old.history += [
+    old.rows += [
         HistoryRow(21 + number, 6000 + number, OperationState.DISPATCHED, number, None, "") for number in (2, 3)
     ]
     assert age_ns(old, 9000) == 2998
-    del old.history[-3:-1]
+    del old.rows[-3:-1]
     assert age_ns(old, 9000) == 8900, "what is lost of its history may have been older"
 
 
 def test_only_what_may_have_been_applied_has_an_age_and_a_redrive_begins_it_anew() -> None:
     """A key that was certainly not used is not forgotten: a letter that was redriven after a week is tried again."""
     old = operation(7)
-    old.history.append(HistoryRow(8, 200, OperationState.DISPATCHED, 1, None, ""))
+    old.rows.append(HistoryRow(8, 200, OperationState.DISPATCHED, 1, None, ""))
     old.attempt = 1
     assert age_ns(old, 1000) == 0
     old.lost = 1
     assert age_ns(old, 1000) == 800
-    old.history.append(HistoryRow(20, 600, OperationState.COMMITTED, 1, None, "redriven"))
+    old.rows.append(HistoryRow(20, 600, OperationState.COMMITTED, 1, None, "redriven"))
     old.place, old.lost = 20, 0
     assert age_ns(old, 1000) == 0
     old.unsure = True
     assert age_ns(old, 1000) == 400
-    old.history.append(HistoryRow(21, 700, OperationState.DISPATCHED, 2, None, ""))
+    old.rows.append(HistoryRow(21, 700, OperationState.DISPATCHED, 2, None, ""))
     assert age_ns(old, 1000) == 300
 
 

@@ -153,14 +153,14 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
     (
         "a success is an opinion",
         lifecycle.apply_outcome,
-        "if row[2]:",
-        "if row[2] or not current:",
+        "if verdict:",
+        "if verdict or not current:",
         "should be Standing.*succeeded",
     ),
     (
         "the first result is lost",
         lifecycle.apply_outcome,
-        "operation.result = row[3]",
+        "operation.result = result",
         "pass",
         "result=b''",
     ),

@@ -162,7 +162,8 @@ def test_f4_what_stands_behind_one_in_doubt_has_an_excuse() -> None:
     with scene() as it:
         it.submit("second at naked", resource="naked", lane="lane")
         it.submit("no lane", resource="naked")
-        own, operations = it.of(OutcomeRecorded), it.properties.reference.at_end().machine.operations
+        own, machine = it.of(OutcomeRecorded), it.properties.reference.at_end().machine
+        operations = machine.operations = dict(machine.operations)  # Archived operations cannot be changed in place.
         first, second, alone = operations["first at naked"], operations["second at naked"], operations["no lane"]
         second.state = OperationState.COMMITTED
         with it.breaks(OutcomeRecorded, "'second at naked' .*it has no end"):

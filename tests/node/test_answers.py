@@ -466,7 +466,7 @@ def test_commands_are_listed_page_by_page_in_log_order(monkeypatch: pytest.Monke
         cases: list[tuple[dict[str, Any], range]] = [
             ({}, range(25)),
             ({"resource": "two"}, range(1, 25, 2)),
-            ({"state": "dead"}, range(0)),
+            ({"effect": "other"}, range(0)),
         ]
         for filters, expected in cases:
             found: list[str] = []
@@ -478,6 +478,7 @@ def test_commands_are_listed_page_by_page_in_log_order(monkeypatch: pytest.Monke
                 after, pages = page["next_after"], pages + 1
             assert found == [f"op{number}" for number in expected]
             assert pages >= 4
+        assert world.reply(leader, "command.list", state="dead")["commands"] == []
 
 
 def test_s29_s30_only_who_knows_says_that_there_is_no_such_command() -> None:

@@ -39,9 +39,7 @@ def state_of(contents: bytes, last_index: int) -> OutboxMachine:
 def replayed(node: SimNode, last_index: int) -> OutboxMachine:
     """The state that the log itself leads to."""
     machine = OutboxMachine()
-    for entry in node.raft.log.slice(1, last_index):
-        if entry.kind == EntryKind.OUTBOX:
-            machine.apply(entry)
+    Applier({EntryKind.OUTBOX: machine}).apply(node.raft.log.slice(1, last_index))
     return machine
 
 

@@ -69,7 +69,7 @@ def ended(number: int = 1, state: OperationState = OperationState.SUCCEEDED) -> 
     return Operation(
         f"op{number}", "ledger", "credit", "a", b"{}", b"d", number, 3, 10 * S, state, attempt=2, failures=1,
         token=TOKEN, finished_ns=25 * S,
-        history=[HistoryRow(at, (10 + at) * S, each, 0, None, "") for at, each in rows],
+        rows=[HistoryRow(at, (10 + at) * S, each, 0, None, "") for at, each in rows],
     )  # fmt: skip
 
 

@@ -286,8 +286,8 @@ FAULTS = [
     Fault(
         "an entry that raises is skipped (S59)",
         Applier._apply_all,
-        "append(apply(entry))",
-        "append(apply(entry) if b'poison' not in entry.data else None)",
+        "machine.apply_batch(list(run))",
+        "[machine.apply(entry) if b'poison' not in entry.data else None for entry in run]",
         stalls.test_s59_apply_that_raises_stops_before_the_entry_on_every_node,
     ),
     Fault(

@@ -163,8 +163,8 @@ def test_a_machine_without_state_has_no_chunk() -> None:
 def test_s55_a_newer_version_or_other_machines_are_refused_before_anything_changes(node: Node) -> None:
     contents = b"".join(node.applier.capture())
     before = node.state()
-    with pytest.raises(StorageFormatUnknown, match="format 2"):
-        node.restore([contents[:9] + b"\x02" + contents[10:]])
+    with pytest.raises(StorageFormatUnknown, match="format 3"):
+        node.restore([contents[:9] + b"\x03" + contents[10:]])
     alone = Applier({EntryKind.OUTBOX: OutboxMachine()})
     with pytest.raises(StorageFormatUnknown, match=r"\[2, 3\]"):
         alone.prepare([contents])

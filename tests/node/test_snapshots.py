@@ -127,7 +127,7 @@ def test_a_node_starts_from_its_snapshot_and_what_follows_it() -> None:
 def test_s15_s36_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_heartbeat() -> None:
     """The disk is slow and the snapshot comes in many parts, and meanwhile the leader serves."""
     with World(seed=2, options=SMALL) as world:
-        leader, follower = left_behind(world)
+        leader, follower = left_behind(world, count=80)
         other = next(node for node in world.up() if node not in (leader, follower))
         for node in world.up():
             node.delay("snapshots", 0.02)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StorageError, UnknownEntry
 from fencepost.raft.core.options import MILLISECOND, Options
 from fencepost.raft.effects.activation import ActivationState
@@ -168,7 +168,7 @@ def _turn_observer(world: World, node: Any) -> None:
 
 
 def _apply(world: World, node: Any) -> None:
-    node.applier._apply[EntryKind.OUTBOX] = _raise
+    node.machine.apply_batch = _raise
 
 
 def _accepted(world: World, node: Any) -> None:
@@ -253,14 +253,14 @@ def test_s59_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
         leader = world.active_leader()
         world.done(leader, "fine")
         for node in world.up():
-            original = node.applier._apply[EntryKind.OUTBOX]
+            original = node.machine.apply_batch
 
-            def apply(entry: Entry, original: Callable[[Entry], Any] = original) -> Any:
-                if b"poison" in entry.data:
+            def apply(entries: list[Entry], original: Any = original) -> Any:
+                if any(b"poison" in entry.data for entry in entries):
                     raise ZeroDivisionError
-                return original(entry)
+                return original(entries)
 
-            node.applier._apply[EntryKind.OUTBOX] = apply
+            node.machine.apply_batch = apply
         (request,) = world.submit(leader, "poison")
         # The last one cannot commit the entry alone; it stays before it, too.
         world.until(lambda: sum(node.loop.failed.done() for node in world.up()) == 2, within_s=3.0)
@@ -280,10 +280,10 @@ def test_s59_memory_error_on_one_node_stops_only_that_node() -> None:
         leader = world.active_leader()
         follower = next(node for node in world.up() if node is not leader)
 
-        def apply(entry: Entry) -> Any:
+        def apply(entries: list[Entry]) -> Any:
             raise MemoryError
 
-        follower.applier._apply[EntryKind.OUTBOX] = apply
+        follower.machine.apply_batch = apply
         world.done(leader, "a")
         world.until(lambda: follower.loop.failed.done())
         assert isinstance(follower.loop.failed.result(), MemoryError)

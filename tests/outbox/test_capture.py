@@ -116,7 +116,7 @@ def test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytes
             return before
         cut = True
         script.succeed(operation, 1, b"later")
-        return replace(before, result=of.result, history=of.history[:])
+        return replace(before, result=of.result, rows=of.rows[:])
 
     monkeypatch.setattr(capture, "record_of", reading)
     assert list(chunks) == expected
@@ -259,19 +259,19 @@ def cut_through() -> None:
         (lifecycle.apply_dispatch, "if captures.active:", "if False:", any_walk),
         (lifecycle.apply_outcome, "if captures.active:", "if False:", any_walk),
         (bookkeeping.begin_change, "if state.captures.active:", "if False:", any_walk),
-        (bookkeeping.forget, "if state.captures.active:", "if False:", any_walk),
+        (OutboxMachine.remove_operations, "if self.captures.active:", "if False:", any_walk),
         (capture.Capture.records, "record = kept.pop(index, record)", "pass", any_walk),
         (
             capture.Capture.records,
-            "record = record_of(operation) if known(index) is operation else None",
-            "record = kept.get(operation.index) or record_of(operation)\n        yield record\n        continue",
+            "record = record_of(resident[index]) if index in resident else kept[index]",
+            "record = kept.get(index) or record_of(resident[index]); yield record; continue",
             cut_through,
         ),
         (capture.Capture.records, "self.drawn = index", "pass", copies),
         (
-            OutboxMachine.discard,
-            "any(not capture.ended for capture in self.captures.active)",
-            "False",
+            capture.Capture.__init__,
+            "dict(by_index.parts)",
+            "by_index.parts",
             test_s19_a_capture_outlives_the_state_that_it_is_of,
         ),
         (capture.Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),

@@ -42,8 +42,8 @@ STATES = {
     "pending forgets one": lambda machine: machine.pending[RESOURCE].popitem(),
     "counts are off": lambda machine: machine.counts[RESOURCE].update({OperationState.DEAD: 1}),
     "index points elsewhere": lambda machine: machine.by_index.update({2: machine.by_index[3]}),
-    "order forgets one": lambda machine: machine.in_order.pop(),
-    "stands under another id": lambda machine: machine.operations.update(x=machine.operations.pop("c")),
+    "out of order": lambda machine: machine.by_index.update([machine.by_index.popitem()]),
+    "stands under another id": lambda machine: machine.by_id.update(x=machine.by_id.pop("c")),
     "terminal without an end": _set("a", finished_ns=0),
     "success with an error": _set("a", error="why"),
     "result without success": _set("b", result=b"1"),
@@ -77,7 +77,7 @@ def _after(change: Callable[[OutboxMachine], object]) -> tuple[View, View]:
 
 
 STEPS = {
-    "an operation is gone": lambda machine: machine.operations.pop("c"),
+    "an operation is gone": lambda machine: machine.by_id.pop("c"),
     "a result changes": _set("a", result=b"other"),
     "a terminal state is left": _set("a", state=OperationState.COMMITTED),
     "an identity changes": _set("c", payload=b"other"),

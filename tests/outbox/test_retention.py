@@ -6,7 +6,6 @@ from uuid import UUID
 
 import pytest
 
-from fencepost.raft.outbox import bookkeeping
 from fencepost.raft.outbox.codec import Command, Redrive, Retention, Tick
 from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import Expired, OutboxMachine, SubmitResult
@@ -186,8 +185,7 @@ def test_s19_what_is_forgotten_while_a_snapshot_is_drawn_is_in_it_and_what_was_b
     assert list(restored.operations) == ["a", "b"]
 
 
-def test_the_list_of_all_is_swept_now_and_then(script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bookkeeping, "SWEEP_MIN", 8)
+def test_a_capture_keeps_what_is_forgotten_meanwhile(script: Script) -> None:
     for number in range(20):
         done(script, f"op{number}")
     expected, chunks = list(script.machine.snapshot()), script.machine.snapshot()

@@ -197,7 +197,7 @@ def any_life() -> None:
         (lifecycle._fail, "begin_change(state, operation)", "pass"),
         (bookkeeping.finish_change, "state.terms += counters_term(operation) + course_term(operation)", "pass"),
         (operator_requests.apply_redrive, "begin_change(state, operation)", "pass"),
-        (bookkeeping.forget, "state.terms = sum_of(state.terms - operation_terms(operation))", "pass"),
+        (retention._forget_resident, "state.terms = sum_of(state.terms - operation_terms(operation))", "pass"),
         (retention.apply_retention, "state.terms -= record_term(was) if any(was) else 0", "pass"),
         (lifecycle.apply_activation, "state.terms -= record_term(active)", "pass"),
         (lifecycle.apply_activation, "begin_change(state, operation)", "pass"),
@@ -205,7 +205,7 @@ def any_life() -> None:
         (bookkeeping.remember, "terms -= record_term(records[0])", "pass"),
         (
             bookkeeping.finish_change,
-            "state.terms = sum_of(state.terms + kept_row_term(operation, operation.history[-1]))",
+            "state.terms = sum_of(state.terms + kept_row_term(operation, operation.rows[-1]))",
             "pass",
         ),
     ],

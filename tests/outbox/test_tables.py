@@ -57,8 +57,8 @@ def test_no_part_of_them_is_large() -> None:
     for index in range(1, MANY):
         each = operation(index)
         by_id[each.operation_id] = by_index[index] = each
-    assert max(map(len, by_id._parts)) < 2 * MANY / ID_PARTS
-    assert max(map(len, by_index._parts.values())) <= 1 << INDEX_BITS
+    assert max(map(len, by_id.parts)) < 2 * MANY / ID_PARTS
+    assert max(map(len, by_index.parts.values())) <= 1 << INDEX_BITS
 
 
 def test_a_part_that_is_empty_is_gone() -> None:
@@ -70,5 +70,5 @@ def test_a_part_that_is_empty_is_gone() -> None:
         by_index[index] = operation(index)
         if index > 1000:
             del by_index[index - 1000]
-    assert len(by_index._parts) <= 2 + 1, "what is remembered, and one that nobody forgets"
+    assert len(by_index.parts) <= 2 + 1, "what is remembered, and one that nobody forgets"
     assert by_index[kept.index] is kept

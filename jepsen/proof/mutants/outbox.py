@@ -7,6 +7,7 @@ from typing import Any
 
 from ....raft.outbox import bookkeeping, capture, lifecycle, operator_requests
 from ....raft.outbox import snapshot as outbox_snapshot
+from ....raft.outbox.archive import Archive
 from ....raft.outbox.state import OutboxState
 from .mutant import Mutant
 
@@ -16,6 +17,8 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
 
 
 MUTANTS = (
+    _mutant("an archived id is taken for new", Archive.get, "if other == hashed:", "if False:"),
+    _mutant("a restart changes where blocks end", outbox_snapshot._load_archive, "head.unsealed", "0"),
     _mutant(
         "a command that is known is taken in once more",
         lifecycle.apply_command,

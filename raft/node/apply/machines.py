@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from ...coordination.machine import CoordinationMachine
+from ...core.contents import Contents, Volume
 from ...core.entry import Entry, EntryKind
 from ...core.errors import UnknownEntry
+from ...outbox.machine import OutboxMachine
 from ...ports import Machine
 from ..snapshot_format import decode_snapshot, encode_snapshot
 from .cluster import ClusterMachine
 from .digests import POINT_ENTRIES, Digests
+
+_KIND = attrgetter("kind")
 
 RAFTS_OWN = frozenset({int(EntryKind.NO_OP), int(EntryKind.CONFIGURATION)})
 """Entries that no state machine sees."""
@@ -123,7 +130,18 @@ class Applier:
 
     def _apply_all(self, entries: list[Entry]) -> list[Any]:
         results: list[Any] = []
-        append = results.append
+        for kind, run in groupby(entries, _KIND):
+            machine = self._machines.get(kind)
+            if isinstance(machine, OutboxMachine):
+                try:
+                    results += machine.apply_batch(list(run))
+                finally:
+                    self.last_applied = max(self.last_applied, machine.last_applied)
+            else:
+                self._apply_each(run, results.append)
+        return results
+
+    def _apply_each(self, entries: Iterable[Entry], append: Callable[[Any], None]) -> None:
         for entry in entries:
             apply = self._apply.get(entry.kind)
             if apply is not None:
@@ -138,19 +156,27 @@ class Applier:
                     next_step="install the version that wrote it; the node applies nothing past it",
                 )
             self.last_applied = entry.index
-        return results
 
-    def capture(self) -> Iterator[bytes]:
+    def capture(self) -> Contents:
         """Capture all machines now. The snapshot contents may be consumed later, on another thread."""
-        return encode_snapshot([(kind, machine.snapshot()) for kind, machine in self._machines.items()])
+        volumes: list[Volume] = []
+        sections = []
+        for kind, machine in self._machines.items():
+            chunks = machine.snapshot()
+            if isinstance(chunks, Contents):
+                volumes += chunks.volumes
+                chunks = chunks.body
+            sections.append((kind, chunks))
+        return Contents(volumes, encode_snapshot(sections))
 
     def prepare(self, contents: Iterable[bytes]) -> PreparedState:
         """Read and verify a snapshot's contents. Touches no machine: may run on any thread.
 
         Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`, and what a machine raises.
         """
-        readers = {kind: _reader(machine) for kind, machine in self._all.items()}
-        return PreparedState(decode_snapshot(contents, readers, self._all.keys() - self._at_level(1).keys()))
+        parts = Contents.of(contents)
+        readers = {kind: partial(_read, machine, parts.volumes) for kind, machine in self._all.items()}
+        return PreparedState(decode_snapshot(parts.body, readers, self._all.keys() - self._at_level(1).keys()))
 
     def adopt(self, prepared: PreparedState, last_index: int) -> None:
         """Replace the state of all machines, or of none, by the state at ``last_index``."""
@@ -166,5 +192,7 @@ class Applier:
         self.last_applied = last_index
 
 
-def _reader(machine: Machine) -> Callable[[Iterator[bytes]], Any]:
-    return machine.prepare if isinstance(machine, PreparingMachine) else list
+def _read(machine: Machine, volumes: Iterable[Volume], chunks: Iterator[bytes]) -> Any:
+    if isinstance(machine, OutboxMachine):
+        chunks = Contents(volumes, chunks)
+    return machine.prepare(chunks) if isinstance(machine, PreparingMachine) else list(chunks)

@@ -1,0 +1,185 @@
+"""Finished operations in encoded blocks, oldest first. Blocks are joined into volumes, which snapshots move to disk.
+
+What stays in memory is twelve bytes per id, so a new id is recognised without any read.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from struct import Struct
+from typing import TypeVar
+
+import google_crc32c
+from msgspec import Raw
+
+from ..core.contents import Volume, VolumeName
+from ..core.errors import StorageError
+from .blocks import Block, Head, Run, decode_operation, encode_block
+from .operation import Operation
+
+VOLUME_BYTES = 8 << 20
+CACHED_BLOCKS = 16
+
+_BUCKET_MASK = (1 << 16) - 1
+_KEY = Struct("<q").pack
+_RECORD = Struct("<qI")
+"""The hash of an id and the number of its block. Hashes differ between processes and are never stored."""
+
+_T = TypeVar("_T")
+
+
+class Archive:
+    """Used on the machine's thread only. Whatever reads a block may raise :class:`StorageError`."""
+
+    def __init__(self) -> None:
+        self.blocks: dict[int, Block] = {}
+        """By number, from ``first`` on."""
+        self.first = 0
+        self.skipped = 0
+        """The forgotten operations at the start of the first block."""
+        self.count = 0
+        """The remembered operations."""
+        self.volumes: deque[Volume] = deque()
+        self.loose: deque[Block] = deque()
+        """The newest blocks, which are not yet joined. Each has a volume of its own, in memory."""
+        self.failure: StorageError | None = None
+        """The last failed read. The node must stop, since it no longer knows every id."""
+        self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
+        """Records by the low bits of their hash, oldest first."""
+        self._lows: deque[Block] = deque()
+        """The blocks after the first whose lowest index is below that of all later ones."""
+        self._front: tuple[Head, list[Run]] = Head([], [], []), []
+        self._heads: dict[int, tuple[Head, list[Run]]] = {}
+        self._records: dict[int, list[Raw]] = {}
+
+    @property
+    def next_number(self) -> int:
+        return self.first + len(self.blocks)
+
+    # -- adding ------------------------------------------------------------------------------------
+
+    def append(self, operations: list[Operation]) -> Block:
+        head, data = encode_block(operations)
+        block = self.loose_block(data)
+        self.register(block, head)
+        number = self.next_number - len(self.loose)
+        # The first volumes are small, so that a short test or simulation runs the same code as an old cluster.
+        if len(self.loose) >= 2 + number // 2 or sum([each.size for each in self.loose]) >= VOLUME_BYTES:
+            self._join(number)
+        return block
+
+    def loose_block(self, data: bytes) -> Block:
+        self.loose.append(Block(Volume(VolumeName(self.next_number, len(data), 0), data), 0))
+        return self.loose[-1]
+
+    def register(self, block: Block, head: Head) -> None:
+        """Make the operations of the next block known."""
+        number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
+        block.low, block.high = min(head.indexes), max(head.indexes)
+        block.states = tuple({run.state: None for run in head.runs})
+        if self.blocks:
+            while self._lows and self._lows[-1].low > block.low:
+                self._lows.pop()
+            self._lows.append(block)
+        else:
+            self._front = _spread(head)
+        self.blocks[number] = block
+        self.count += len(head.ids)
+        for hashed in map(hash, head.ids):
+            buckets[hashed & _BUCKET_MASK] += pack(hashed, number)
+
+    def _join(self, number: int) -> None:
+        data = b"".join([block.volume.read(0, block.size) for block in self.loose])
+        volume, offset = Volume(VolumeName(number, len(data), google_crc32c.value(data)), data), 0
+        for block in self.loose:
+            block.volume, block.offset = volume, offset
+            offset += block.size
+        self.volumes.append(volume)
+        self.loose.clear()
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def get(self, operation_id: str) -> Operation | None:
+        """A copy of the operation with that id."""
+        hashed = hash(operation_id)
+        bucket = self._buckets.get(hashed & _BUCKET_MASK)
+        if bucket is None or bucket.find(_KEY(hashed)) < 0:
+            return None
+        for other, number in _RECORD.iter_unpack(bytes(bucket)):
+            if other == hashed:
+                ids, start = self._head(number)[0].ids, self._start(number)
+                if operation_id in ids[start:]:
+                    return self.operation(number, ids.index(operation_id, start))
+        return None
+
+    def operation(self, number: int, position: int) -> Operation:
+        head, runs = self._head(number)
+        records = self._cached(self._records, number, Block.records)
+        return decode_operation(head.ids[position], head.indexes[position], runs[position], records[position])
+
+    def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
+        """Index, id, run and position of each remembered operation of a block."""
+        head, runs = self._head(number)
+        return ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
+
+    def __iter__(self) -> Iterator[Operation]:
+        return (self.operation(number, at) for number in self.blocks for *_, at in self.members(number))
+
+    def lowest_index(self) -> int:
+        """0 if it is empty."""
+        later = [self._lows[0].low] if self._lows else []
+        return min(self._front[0].indexes[self.skipped :] + later) if self.count else 0
+
+    def _start(self, number: int) -> int:
+        return self.skipped if number == self.first else 0
+
+    def _head(self, number: int) -> tuple[Head, list[Run]]:
+        return self._cached(self._heads, number, lambda block: _spread(block.head()))
+
+    def _cached(self, cache: dict[int, _T], number: int, read: Callable[[Block], _T]) -> _T:
+        try:
+            found = cache[number] = cache.pop(number, None) or read(self.blocks[number])
+        except StorageError as error:
+            self.failure = error
+            raise
+        if len(cache) > CACHED_BLOCKS:
+            del cache[next(iter(cache))]
+        return found
+
+    # -- forgetting --------------------------------------------------------------------------------
+
+    def oldest(self) -> Run:
+        """The first remembered run. The archive must not be empty."""
+        return self._front[1][self.skipped]
+
+    def forget_oldest(self) -> tuple[list[str], Block | None]:
+        """Forget that run. Returns its ids, and its block if nothing of it remains."""
+        start, buckets, size = self.skipped, self._buckets, _RECORD.size
+        self.skipped += self.oldest().length
+        ids = self._front[0].ids[start : self.skipped]
+        self.count -= len(ids)
+        for hashed in map(hash, ids):
+            del buckets[hashed & _BUCKET_MASK][:size]
+        return ids, self._drop_first() if self.skipped == len(self._front[1]) else None
+
+    def _drop_first(self) -> Block:
+        block = self.blocks.pop(self.first)
+        self.first, self.skipped = self.first + 1, 0
+        if not self.volumes:
+            self.loose.popleft()
+        elif block.offset + block.size == block.volume.name.size:
+            self.volumes.popleft()
+        if self.blocks:
+            self._front = self._head(self.first)
+            if self._lows[0] is self.blocks[self.first]:
+                self._lows.popleft()
+        return block
+
+
+def _spread(head: Head) -> tuple[Head, list[Run]]:
+    """The head, and the run of each of its operations."""
+    runs: list[Run] = []
+    for run in head.runs:
+        runs += [run] * run.length
+    return head, runs

@@ -1,0 +1,126 @@
+"""The encoding of a block of finished operations (docs/formats.md).
+
+The head has what lookups, counts and retention need; the body has payloads and results. Each has its own checksum, so
+the head can be read alone. Blocks enter the state digest: a change to these bytes needs a new feature level.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+from operator import attrgetter
+from struct import Struct
+from typing import Any, NamedTuple
+
+import google_crc32c
+import msgspec
+
+from ..core.contents import Volume
+from ..core.errors import StorageCorrupt
+from .operation import HistoryRow, Operation, OperationState
+
+
+class Run(NamedTuple):
+    """What consecutive operations have in common."""
+
+    length: int
+    resource: str
+    effect: str
+    state: OperationState
+    term: int
+    submitted_ns: int
+    finished_ns: int
+    rows: list[HistoryRow]
+    """The dispatch and success of compact operations. Empty for an operation that is stored in full."""
+
+
+class Head(NamedTuple):
+    ids: list[str]
+    indexes: list[int]
+    runs: list[Run]
+
+
+_HEADER = Struct(">IIII")
+"""Length and checksum of the head, then of the body."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_head = msgspec.msgpack.Decoder(Head).decode
+_decode_body = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
+_decode_full = msgspec.msgpack.Decoder(Operation).decode
+_shared = attrgetter("rows", "submitted_ns", "term", "effect")
+"""Never equal for expanded operations, whose first row has their own index."""
+
+
+def encode_block(operations: list[Operation]) -> tuple[Head, bytes]:
+    runs = []
+    records: list[Any] = []
+    for (rows, submitted_ns, term, effect), group in groupby(operations, _shared):
+        run = list(group)
+        first = run[0]
+        records += run if first.stored_digest else [(each.lane, each.payload, each.result) for each in run]
+        shared = [] if first.stored_digest else rows
+        runs.append(Run(len(run), first.resource, effect, first.state, term, submitted_ns, first.finished_ns, shared))
+    head = Head([each.operation_id for each in operations], [each.index for each in operations], runs)
+    front, body = _encode(head), _encode(records)
+    return head, _HEADER.pack(
+        len(front), google_crc32c.value(front), len(body), google_crc32c.value(body)
+    ) + front + body
+
+
+def decode_operation(operation_id: str, index: int, run: Run, record: msgspec.Raw) -> Operation:
+    if not run.rows:
+        return _decode_full(record)
+    lane, payload, result = _decode_compact(record)
+    return Operation(
+        *(operation_id, run.resource, run.effect, lane, payload, b"", index, run.term, run.submitted_ns, run.state),
+        attempt=1,
+        token=run.rows[-1].token,
+        result=result,
+        finished_ns=run.finished_ns,
+        rows=run.rows,
+        place=index,
+    )
+
+
+class Block:
+    """Where a block is, and enough about it to skip it in a listing. Reads raise :class:`StorageError`."""
+
+    __slots__ = ("header", "high", "low", "offset", "size", "states", "volume")
+    low: int
+    high: int
+    """The range of its operations' indexes."""
+    states: tuple[OperationState, ...]
+
+    def __init__(self, volume: Volume, offset: int) -> None:
+        self.volume = volume
+        self.offset = offset
+        self.header = volume.read(offset, _HEADER.size).ljust(_HEADER.size)
+        head_bytes, _, body_bytes, _ = _HEADER.unpack(self.header)
+        self.size: int = _HEADER.size + head_bytes + body_bytes
+        if not head_bytes or offset + self.size > volume.name.size:
+            raise self._damaged("length")
+
+    @property
+    def term(self) -> int:
+        """Its term in the state digest."""
+        return int(google_crc32c.value(self.header)) ** 2
+
+    def head(self) -> Head:
+        head_bytes, checksum, _, _ = _HEADER.unpack(self.header)
+        return _decode_head(self._read(0, head_bytes, checksum))
+
+    def records(self) -> list[msgspec.Raw]:
+        head_bytes, _, body_bytes, checksum = _HEADER.unpack(self.header)
+        return _decode_body(self._read(head_bytes, body_bytes, checksum))
+
+    def _read(self, start: int, length: int, checksum: int) -> bytes:
+        data = self.volume.read(self.offset + _HEADER.size + start, length)
+        if google_crc32c.value(data) != checksum:
+            raise self._damaged("checksum")
+        return data
+
+    def _damaged(self, what: str) -> StorageCorrupt:
+        return StorageCorrupt(
+            f"{self.volume.location} is damaged at offset {self.offset}: the {what} of a block is wrong",
+            next_step="fencepost explain STORAGE_CORRUPT",
+        )

@@ -1,0 +1,220 @@
+"""A compact, archiving machine behaves exactly like one that keeps every operation in full."""
+
+import random
+
+import pytest
+
+from fencepost.raft.core.contents import Contents
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.errors import StorageCorrupt
+from fencepost.raft.core.token import FencingToken
+from fencepost.raft.outbox import archive, blocks, bookkeeping, lifecycle, listing, retention, sealing, snapshot
+from fencepost.raft.outbox.codec import Command, Dispatch, Outcome, Retention, Tick, encode
+from fencepost.raft.outbox.invariants import check, view
+from fencepost.raft.outbox.listing import Filter, operations_at, scan
+from fencepost.raft.outbox.machine import OutboxMachine, SubmitResult
+
+from ..core.planting import planted
+from .test_walk import RESOURCES, Walk
+
+MINUTE_NS = 60 * 10**9
+
+
+class BusyWalk(Walk):
+    """Adds batches that succeed at once, ids with timestamps, and retention that takes effect."""
+
+    def made(self):
+        chance, drawn = self.random, self.random.random()
+        resource, token = chance.choice(RESOURCES[:2]), FencingToken(1, self.term)
+        pending = list(self.machine.pending.get(resource, {}).values())
+        chance.shuffle(pending)
+        if drawn < 0.55:
+            digits = f"{max(self.time_ns // 10**6 + chance.randint(-600_000, 400_000), 0):012x}"
+            name = f"{digits[:8]}-{digits[8:]}-7000-8000-{self.index:012x}"
+            name = chance.choice([name, name.upper(), f"id{self.index}"])
+            return Command(name, resource, chance.choice("aab"), chance.choice(["", "l"]), b"%d" % self.index)
+        if drawn < 0.67:
+            return Dispatch(resource, token, [(each.index, each.attempt + 1) for each in pending[1:]])
+        if drawn < 0.79:
+            rows = [(each.index, each.attempt, 0, b"r%d" % each.index, "", 0) for each in pending if each.attempt]
+            return Outcome(resource, token, rows)
+        if drawn < 0.8:
+            return Retention(*chance.choice([(0, 0), (30 * MINUTE_NS, 0), (0, 25)]))
+        self.time_ns += MINUTE_NS
+        return super().made()
+
+
+def compact_machine():
+    machine = OutboxMachine()
+    machine.level_raised(2, 0)
+    return machine
+
+
+def restored(chunks):
+    machine = OutboxMachine()
+    machine.restore(list(chunks))
+    return machine
+
+
+def told(result):
+    if isinstance(result, SubmitResult):
+        return result.operation.index, *result[1:]
+    return [each.index for each in result] if isinstance(result, list) else result
+
+
+def observed(machine):
+    counts = {name: each for name, each in machine.counts.items() if any(each.values())}
+    forgetting = machine.forgotten, machine.forgotten_ids_ns, machine.next_forgetting_ns(), machine.remembers_from()
+    return view(machine), counts, forgetting, machine.done_watermark
+
+
+def compare_listings(machine, full, chance):
+    after, state = chance.choice([0, chance.randint(1, full.last_applied)]), chance.choice(["succeeded", "cancelled"])
+    for wanted, matching in (
+        (Filter(), full.in_order),
+        (Filter(states={state}, lane=""), [each for each in full.in_order if (each.state, each.lane) == (state, "")]),
+    ):
+        indexes = [each.index for each in matching]
+        assert [found.index for _, found, _ in scan(machine, wanted, after) if found] == [
+            i for i in indexes if i > after
+        ]
+        newest = [found.index for _, found, _ in scan(machine, wanted, after, newest_first=True) if found]
+        assert newest == [i for i in indexes[::-1] if i < after or not after]
+    odd = operations_at(machine, list(range(1, full.last_applied + 1, 2)))
+    assert sorted(each.index for each in odd) == [each.index for each in full.in_order if each.index % 2]
+
+
+def compare(seed):
+    """One replica applies entry by entry; another applies batches and restarts. Odd seeds upgrade on the way."""
+    walk, chance = BusyWalk(seed), random.Random(seed)
+    full, single, batched = OutboxMachine(), OutboxMachine(), OutboxMachine()
+    for number in range(20):
+        if number == seed % 2 * 10:
+            single.level_raised(2, 0)
+            batched.level_raised(2, 0)
+        walk.entries.clear()
+        for _ in range(chance.randint(1, 50)):
+            walk.step(checked=False)
+        before, capture = list(single.snapshot()), batched.snapshot()
+        expected = [told(full.apply(entry)) for entry in walk.entries]
+        assert [told(single.apply(entry)) for entry in walk.entries] == expected
+        assert list(map(told, batched.apply_batch(walk.entries))) == expected
+        assert list(capture) == before
+        if chance.random() < 0.4:
+            batched = restored(batched.snapshot())
+        check(batched)
+        assert observed(batched) == observed(full)
+        assert batched.state_digest() == single.state_digest()
+        compare_listings(batched, full, chance)
+    return batched
+
+
+def test_random_logs_give_the_same_answers_and_state():
+    machines = [compare(seed) for seed in range(4)]
+    assert any(each.archive.volumes for each in machines)
+    assert any(each.archive.first for each in machines)
+
+
+@pytest.mark.endure
+def test_many_random_logs():
+    for seed in range(4, 40):
+        compare(seed)
+
+
+def write(machine, *entries, time_ns=0):
+    first, time_ns = machine.last_applied + 1, time_ns or machine.cluster_time_ns + 1
+    logged = [Entry(index, 1, EntryKind.OUTBOX, time_ns, encode(each)) for index, each in enumerate(entries, first)]
+    return machine.apply_batch(logged)
+
+
+def finish(machine, count, batch=5, payload=b"{}"):
+    """Run commands to their success. Each is named after its index."""
+    token = FencingToken(1, 1)
+    for _ in range(count // batch):
+        indexes = range(machine.last_applied + 1, machine.last_applied + 1 + batch)
+        write(
+            machine,
+            *[Command(f"op{index}", "ledger", "credit", "", payload) for index in indexes],
+            Dispatch("ledger", token, [(index, 1) for index in indexes]),
+            Outcome("ledger", token, [(index, 1, 0, b"1", "", 0) for index in indexes]),
+        )
+    return machine
+
+
+def test_the_bytes_of_both_levels_are_fixed():
+    """Nodes of different releases compare these. The first pair was computed by commit b2a21c8."""
+    machines = finish(OutboxMachine(), 100), finish(compact_machine(), 100)
+    assert [(each.state_digest().hex(), each.state_hash().hex()) for each in machines] == [
+        ("025346c7f8c9263ef0", "2fba9b6a5fdfdc107bf913eec814e983"),
+        ("03a785fce844790666", "f11f26e51d6b007435d3ad64e682860b"),
+    ]
+
+
+def test_a_new_id_reads_nothing():
+    machine = finish(compact_machine(), 100)
+    for volume in machine.archive.volumes:
+        volume.read = None
+    assert len(finish(machine, 100).operations) == 200
+
+
+def test_ids_with_equal_hashes_are_told_apart(monkeypatch):
+    monkeypatch.setattr(archive, "hash", len, raising=False)
+    compare(0)
+
+
+def test_any_damaged_byte_is_an_error_and_never_an_unknown_id():
+    machine = finish(compact_machine(), 10)
+    catalog, volume, *body = machine.snapshot()
+    for at in range(len(volume)):
+        damaged = volume[:at] + bytes([volume[at] ^ 1]) + volume[at + 1 :]
+        with pytest.raises(StorageCorrupt):
+            list(map(restored([catalog, damaged, *body]).operations.get, ["op1", "op8"]))
+    with pytest.raises(StorageCorrupt, match="volumes"):
+        machine.restore(Contents([], body))
+
+
+def test_an_upgraded_state_is_archived_a_little_at_a_time():
+    machine = finish(OutboxMachine(), 1000)
+    machine.level_raised(2, 0)
+    assert finish(machine, 5).archive.count == 40
+    assert len(finish(machine, 250).by_id) < 60
+
+
+def test_large_payloads_get_blocks_of_their_own_and_bounded_volumes(monkeypatch):
+    monkeypatch.setattr(archive, "VOLUME_BYTES", 300_000)
+    machine = finish(compact_machine(), 20, batch=20, payload=bytes(100_000))
+    assert (len(machine.by_id), len(machine.archive.blocks)) == (0, 20)
+    assert max(each.name.size for each in machine.archive.volumes) < 400_000
+
+
+def test_forgetting_is_paced_and_leaves_nothing():
+    machine = finish(compact_machine(), 100)
+    write(machine, Retention(1, 0), time_ns=MINUTE_NS)
+    assert machine.forgotten == 65
+    write(machine, Tick())
+    kept = machine.archive
+    assert not any([machine.operations, kept.volumes, kept.loose, kept.blocks, *kept._buckets.values()])
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(
+    ("function", "line", "fault"),
+    [
+        (lifecycle.apply_new_commands, " or archived(operation_id)", ""),
+        (lifecycle.apply_new_commands, "if time_ns >= due_ns:", "if False:"),
+        (lifecycle.apply_new_commands, "operation_id <= old_ids", "False"),
+        (lifecycle.apply_outcome, " and operation.token == token", ""),
+        (lifecycle.apply_outcome, "operation.rows is not dispatched", "dispatched is _NO_ROWS"),
+        (bookkeeping.begin_change, "expand(state, operation)", "pass"),
+        (sealing._take, "sorted(group, key=_index)", "list(group)"),
+        (blocks.encode_block, "groupby(operations, _shared)", "((_shared(each), [each]) for each in operations[::-1])"),
+        (archive.Archive.register, "self._lows[-1].low > block.low", "False"),
+        (archive.Archive.forget_oldest, "[:size]", "[:0]; buckets.clear()"),
+        (retention.forget_run, "latest_believed_ns(ids, run.submitted_ns)", "0"),
+        (snapshot._load_archive, "head.unsealed", "0"),
+        (listing._archived, " and heap[0][0] < start", ""),
+    ],
+)
+def test_a_planted_fault_is_found(function, line, fault):
+    with planted(function, line, fault), pytest.raises((AssertionError, KeyError, StorageCorrupt)):
+        test_many_random_logs()
