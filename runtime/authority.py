@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from ..raft.core.errors import ConfigurationError, TlsFailed
-from ..raft.core.principal import PEER
 from ..raft.fsync import fsync
+from ..raft.principal import PEER
 from ..transport.address import format_address, is_loopback, is_wildcard
 from ..transport.tls.certificate import role_uri, roles_in
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..raft.core.errors import ConfigurationError
 from ..raft.core.level import SUPPORTED_LEVEL
-from ..raft.core.principal import ADMIN_ROLES, PEER
+from ..raft.principal import ADMIN_ROLES, PEER
 from ..resources.common.settings import parse_address
 from ..transport.address import is_wildcard
 from .tls import TlsSettings

@@ -9,7 +9,6 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from ..raft.core.options import SECOND, Options
-from ..raft.core.principal import Certificate
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.logs import get_logger
 from ..raft.node.apply.plain_log import PlainLog
@@ -18,6 +17,7 @@ from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import ThreadRunner
 from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
+from ..raft.principal import Certificate
 from ..storage.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.client.api import Client

@@ -16,8 +16,8 @@ import msgspec
 from ..raft.core import messages
 from ..raft.core.errors import FencepostError, FrameInvalid, Outcome, TransportError, all_errors
 from ..raft.core.messages import InstallSnapshot, Message
-from ..raft.core.principal import Certificate
 from ..raft.ports import Answer, ProposeRequest, SubmitRequest
+from ..raft.principal import Certificate
 from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
-from ..raft.core.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
+from ..raft.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from .address import dialable
 from .codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
 from .framing import BODY_BYTES_MAX, TRUNCATED

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed
-from ..raft.core.principal import Certificate
+from ..raft.principal import Certificate
 from .acceptor import Acceptor
 from .address import Resolver
 from .codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome

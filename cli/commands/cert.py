@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from ...raft.core.errors import CommandInvalid
-from ...raft.core.principal import PEER, parse_roles
+from ...raft.principal import PEER, parse_roles
 from ...resources.common.settings import parse_name
 from ...runtime.cluster_files import TLS_FOLDER, write_new
 from ..app import PATH, Session, UsageProblem, subcommand

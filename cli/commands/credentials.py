@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from ...raft.core.errors import CommandInvalid
-from ...raft.core.principal import make_token, parse_roles, parse_serial, token_hash
+from ...raft.principal import make_token, parse_roles, parse_serial, token_hash
 from ..app import Session, subcommand
 from ..output import Column
 from .upgrade import ask_upgraded_leader

@@ -23,11 +23,11 @@ from ...raft.core.errors import (
     OutcomeUnknown,
     TransportError,
 )
-from ...raft.core.principal import Certificate, Principal
 from ...raft.node.admin.calls import TIMEOUT_S
 from ...raft.outbox.codec import Command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, Wait
+from ...raft.principal import Certificate, Principal
 from ...transport.client.api import Client
 from ...transport.codec import ErrorBody, error_of
 from .pacing import Pacer

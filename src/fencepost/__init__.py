@@ -62,8 +62,7 @@ if TYPE_CHECKING:
         WrongCluster,
         WrongState,
     )
-    from .raft.core.level import LevelTooLow
-    from .raft.core.principal import PermissionDenied, Unauthenticated
+    from .raft.core.level import LevelTooLow, UpgradeRefused
     from .raft.core.token import FencingToken
     from .raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
     from .raft.outbox import codec as _codec
@@ -80,6 +79,7 @@ if TYPE_CHECKING:
         Resource,
         Wait,
     )
+    from .raft.principal import PermissionDenied, Unauthenticated
     from .raft.values import ExactNumber
     from .resources.python.adapter import PythonEffect, PythonResource
     from .runtime.embedding.codec import Codec
@@ -194,6 +194,7 @@ __all__ = [
     "TransferRefused",
     "TransportError",
     "Unauthenticated",
+    "UpgradeRefused",
     "Wait",
     "WrongCluster",
     "WrongState",
@@ -232,7 +233,7 @@ _HOMES = {
     "NodeStatus": "runtime.embedding.values",
     "Outbox": "runtime.embedding.outbox",
     "Permanent": "raft.handlers",
-    "PermissionDenied": "raft.core.principal",
+    "PermissionDenied": "raft.principal",
     "PythonEffect": "resources.python.adapter",
     "PythonResource": "resources.python.adapter",
     "Resource": "raft.ports",
@@ -243,8 +244,9 @@ _HOMES = {
     "StateMachine": "runtime.embedding.machine",
     "SyncClient": "transport.client.sync",
     "SyncLeader": "transport.client.sync_holder",
-    "Unauthenticated": "raft.core.principal",
     "TlsSettings": "runtime.tls",
+    "Unauthenticated": "raft.principal",
+    "UpgradeRefused": "raft.core.level",
     "Wait": "raft.ports",
 }
 """Where a public name lives, if not in ``raft.core.errors``."""

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost.jepsen.cluster.local import until
 from fencepost.raft.core.errors import OutcomeUnknown
-from fencepost.raft.core.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.raft.ports import Wait
+from fencepost.raft.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.transport.tls.credentials import Credentials
 
 from .support import credit, fencepost

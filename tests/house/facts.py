@@ -272,7 +272,7 @@ LIMITS = {
     ],
     "Access": [
         ("raft.node.apply.cluster:TOKENS_MAX", "Tokens", "WRONG_STATE"),
-        ("raft.core.principal:ROLES_MAX", "Roles per credential", "COMMAND_INVALID"),
+        ("raft.principal:ROLES_MAX", "Roles per credential", "COMMAND_INVALID"),
     ],
     "Embedded nodes": [
         ("runtime.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import httpx
 
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
-from fencepost.raft.core.principal import make_token, token_hash
+from fencepost.raft.principal import make_token, token_hash
 from fencepost.runtime.config_file import load
 from fencepost.runtime.node import ComposedNode
 

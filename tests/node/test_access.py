@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from fencepost.raft.core.errors import FencepostError, NotLeader
-from fencepost.raft.core.principal import ANONYMOUS, Certificate, Unauthenticated, make_token, token_hash
 from fencepost.raft.node.access.rules import RULES
 from fencepost.raft.node.apply import cluster
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import ProposeRequest, SubmitRequest, Wait
+from fencepost.raft.principal import ANONYMOUS, Certificate, Unauthenticated, make_token, token_hash
 
 from .test_snapshots import SMALL
 from .world import FakeConnection, World

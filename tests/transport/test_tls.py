@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost import Client, Command, Credentials, HandshakeRefused, TlsFailed
-from fencepost.raft.core.principal import ANONYMOUS, Principal
+from fencepost.raft.principal import ANONYMOUS, Principal
 from fencepost.runtime.authority import Authority, describe, replace_files
 from fencepost.transport.address import ThreadResolver, is_loopback, parse_address
 from fencepost.transport.dialling import OutgoingConnection, dial

@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec import structs
 
 from ...raft.core.errors import TlsFailed
-from ...raft.core.principal import Certificate
+from ...raft.principal import Certificate
 from ..address import is_loopback
 from ..codec import Hello
 from .contexts import Files

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 from ...raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed, TransportError
-from ...raft.core.principal import Certificate
+from ...raft.principal import Certificate
 from ..codec import FrameType, decode_body, error_of
 from ..framing import FrameDecoder
 from .certificate import certificate_of

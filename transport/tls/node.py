@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from ...raft.core.errors import TlsFailed, TransportError
-from ...raft.core.principal import PEER, Certificate
 from ...raft.logs import get_logger
+from ...raft.principal import PEER, Certificate
 from .certificate import certificate_of
 from .contexts import Files, authorities_in, explain
 from .layer import ClientLayer, TlsLayer

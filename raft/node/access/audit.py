@@ -6,8 +6,8 @@ import asyncio
 from collections import Counter, defaultdict
 from typing import Any
 
-from ...core.principal import Principal, without_tokens
 from ...logs import get_logger
+from ...principal import Principal, without_tokens
 
 _LOG = get_logger("fencepost.audit")
 

@@ -10,7 +10,9 @@ from typing import Any
 from ...core.errors import CommandInvalid, FencepostError, NotFound, NotLeader
 from ...core.events import Role
 from ...core.options import SECOND
-from ...core.principal import (
+from ...outbox.codec import decode_submission
+from ...ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
+from ...principal import (
     ANONYMOUS,
     PEER,
     READ,
@@ -23,8 +25,6 @@ from ...core.principal import (
     token_hash,
     token_name,
 )
-from ...outbox.codec import decode_submission
-from ...ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
 from ..loop import RaftLoop
 from ..observers import LoopObserver
 from ..service import ClientService

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ...core.principal import OPERATE, READ, SCOPE, Principal
+from ...principal import OPERATE, READ, SCOPE, Principal
 
 
 class Rule(NamedTuple):

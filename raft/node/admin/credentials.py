@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from ...core.errors import CommandInvalid, NotFound, WrongState
-from ...core.principal import PEER, parse_roles, parse_serial
+from ...principal import PEER, parse_roles, parse_serial
 from ..apply.cluster import TOKENS_MAX, ClusterMachine, CreateToken, RevokeCertificate, RevokeToken, encode_change
 from .calls import AdminCall, Reply
 from .levels import FeatureLevels

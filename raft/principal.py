@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from .errors import ClientError, CommandInvalid, HandshakeRefused, Outcome
+from .core.errors import ClientError, CommandInvalid, HandshakeRefused, Outcome
 
 READ, SUBMIT, SCOPE, OPERATE, PEER = "read", "submit", "scope", "operate", "peer"
 ADMIN_ROLES = (READ, SUBMIT, SCOPE, OPERATE)
