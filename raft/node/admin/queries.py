@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -13,6 +12,7 @@ from ...core.errors import CommandInvalid, NotFound, NotLeader
 from ...core.events import Role
 from ...core.progress import Progress, ProgressState
 from ...core.token import token_json
+from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import TERMINAL, Operation, OperationState
 from ...values import json_or_text
@@ -252,29 +252,17 @@ class NodeQueries:
         limit = max(1, min(int(parameters.get("limit") or 100), LIST_LIMIT_MAX))
         after = int(parameters.get("after_index") or 0)
         found: list[dict[str, Any]] = []
-        next_after = last = size = 0
-        operations = self.machine.in_order
+        next_after = last = size = scanned = 0
         search = str(parameters.get("search") or "")
-        if parameters.get("order") == "newest":
-            end = bisect_left(operations, after, key=lambda each: each.index) if after else len(operations)
-            positions = range(end - 1, -1, -1)
-        else:
-            positions = range(bisect_right(operations, after, key=lambda each: each.index), len(operations))
-        for scanned, position in enumerate(positions):
-            operation = operations[position]
-            if len(found) == limit or scanned == LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
+        wanted = Filter(states=states, resource=resource, effect=effect, lane=lane, search=search)
+        for index, operation, cost in scan(
+            self.machine, wanted, after, newest_first=parameters.get("order") == "newest"
+        ):
+            if len(found) == limit or scanned >= LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
                 next_after = last
                 break
-            last = operation.index
-            if self.machine.by_index.get(operation.index) is not operation:
-                continue  # Expired, but not yet swept from the list.
-            if (
-                (not states or operation.state in states)
-                and (not effect or operation.effect == effect)
-                and (not resource or operation.resource == resource)
-                and (lane is None or operation.lane == lane)
-                and search in operation.operation_id
-            ):
+            last, scanned = index, scanned + cost
+            if operation is not None:
                 found.append(self._summary(operation))
                 size += len(operation.result) + len(operation.error)
         return {"commands": found, "next_after": next_after}
