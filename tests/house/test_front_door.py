@@ -34,8 +34,8 @@ def test_the_names_seen_by_type_checkers_are_the_names_given_out() -> None:
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:
-    with pytest.raises(AttributeError, match="no attribute 'Leader'"):
-        fencepost.Leader  # noqa: B018 - the access is what is tested
+    with pytest.raises(AttributeError, match="no attribute 'Nonexistent'"):
+        fencepost.Nonexistent  # noqa: B018 - the access is what is tested
 
 
 def test_importing_the_package_brings_in_nothing_else() -> None:
