@@ -49,7 +49,7 @@ class ClusterConfiguration:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSection:
     id: str = setting("id", NAME, "this node's id, unique in the cluster")
-    data_dir: Path = setting("data_dir", PATH, "directory for the log and snapshots")  # noqa: RUF009 - a field specifier
+    data_dir: Path = setting("data_dir", PATH, "directory for the log and snapshots")
     peer: str = setting("peer", ADDRESS, "host:port on which the other nodes reach this one")
     client: str = setting("client", ADDRESS, "host:port on which clients reach this node")
     http: str = setting(

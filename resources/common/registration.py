@@ -51,7 +51,7 @@ class ResourceSettings(ABC):
         "how long a required resource may be unavailable before the leader hands over",
         default=30 * SECOND,
     )
-    before_activation: ActivationCommand | None = setting(  # noqa: RUF009 - a field specifier
+    before_activation: ActivationCommand | None = setting(
         "before_activation",
         ACTIVATION_COMMAND,
         "a program that must succeed, within activation_timeout, before a new leader uses this resource",

@@ -22,7 +22,7 @@ class Settings(BoundedLedgerSettings):
     effect_type = FileEffect
     guarantee = Guarantee.FENCED
 
-    path: Path = setting("path", PATH, "the directory, created if missing; all nodes must share it")  # noqa: RUF009 - a field specifier
+    path: Path = setting("path", PATH, "the directory, created if missing; all nodes must share it")
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
         return FileResource(

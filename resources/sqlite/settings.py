@@ -26,7 +26,7 @@ class Settings(ResourceSettings):
     guarantee = Guarantee.FENCED
     compared = ("schema",)
 
-    path: Path = setting("path", PATH, "the database file; every node must be able to open it")  # noqa: RUF009 - a field specifier
+    path: Path = setting("path", PATH, "the database file; every node must be able to open it")
     schema: str = setting("schema", SQL, "SQL run when the file is opened; must be harmless to repeat", default="")
     foreign_keys: bool = setting(
         "foreign_keys", BOOL, "enforce foreign keys, which SQLite does not by default", default=False

@@ -73,7 +73,7 @@ class PostgresSource(SourceSettings):
 class SqliteSource(SourceSettings):
     kind = "sqlite"
 
-    path: Path = setting("path", PATH, "the database file; every node must be able to open it")  # noqa: RUF009 - a field specifier
+    path: Path = setting("path", PATH, "the database file; every node must be able to open it")
 
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
         from .sqlite import SqliteTable

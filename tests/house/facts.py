@@ -46,6 +46,7 @@ EXIT_CODES = {
     6: "A conflict, such as a reused operation id or a command in the wrong state",
     7: "Not found",
     8: "A failed check or command, damaged data, or a rejection by a fence",
+    9: "A TLS failure, a missing or revoked credential, or a missing right",
     130: "Interrupted by SIGINT",
     143: "Terminated by SIGTERM; a running node exits with 0 instead",
 }
@@ -59,6 +60,13 @@ KINDS: dict[str, tuple[str, str]] = {
         "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`",
     ),
     "SourceInit": ("`source init`", "`source`, `executed`, `sql`"),
+    "Certificates": ("`cert issue`, `renew`, `show`", "`certificates` (file, name, roles, hosts, serial, expires_s)"),
+    "Scope": (
+        "`scope show`, `watch`",
+        "scope, state, holder, token, ttl_s, since_ns, expires_in_s, waiters, checkpoint_bytes; `show` adds queue",
+    ),
+    "ScopeList": ("`scope list`", "`items`, each like Scope"),
+    "ScopeResignation": ("`scope resign`", "scope, holder, token, dry_run"),
     "ClusterUpgrade": ("`cluster upgrade`", "previous_level, feature_level, dry_run"),
     "Token": ("`token create`", "name, roles, token"),
     "TokenList": ("`token list`", "`tokens` (name, roles, created_ns, created_by), `revoked_certificates`"),

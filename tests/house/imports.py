@@ -49,23 +49,26 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 # Directions inside the package. A module may always import from its own room.
 ROOMS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
-    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination"),
+    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.core": frozenset(),
     "raft.ports": frozenset({"raft.core"}),
     "raft.handlers": frozenset({"raft.core"}),
+    "raft.principal": frozenset({"raft.core"}),
     "raft.measures": frozenset(),
     "raft.values": frozenset(),
     "raft.fsync": frozenset(),
     "raft.logs": frozenset(),
     "raft.outbox": frozenset({"raft.core"}),
     "raft.coordination": frozenset({"raft.core"}),
-    "raft.node": frozenset({"raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures"}),
+    "raft.node": frozenset(
+        {"raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.principal"}
+    ),
     "raft.effects": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.handlers"}),
     "storage": frozenset({"raft.core", "raft.ports"}),
-    "transport": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.outbox"}),
+    "transport": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.outbox", "raft.principal"}),
     "resources": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.handlers"}),
     "runtime": frozenset(ROOMS) - {"cli", "jepsen"},
     "jepsen": frozenset(ROOMS) - {"cli"},

@@ -11,7 +11,7 @@ PACKAGE = ROOT / "src" / "fencepost"
 FOLDERS = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen")
 """The real folders behind the links in src/fencepost."""
 
-FRONT_DOORS = ("__init__.py", "testing.py", "plugin.py")
+FRONT_DOORS = ("__init__.py", "testing.py", "plugin.py", "guards.py")
 """The modules that lie in src/fencepost itself and give out names."""
 
 BUILD_FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE")
