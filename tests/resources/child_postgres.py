@@ -26,10 +26,9 @@ BOUNDS = PostgresBounds(idle_ns=500_000_000)
 
 class StopsBetween(PostgresResource):
     async def _record(self, *arguments: Any) -> int:
-        newest = await super()._record(*arguments)
         print("between", flush=True)
         sys.stdin.readline()  # On the loop, on purpose: nothing of this process goes on.
-        return newest
+        return await super()._record(*arguments)
 
 
 def attempt_at(index: int) -> Attempt:

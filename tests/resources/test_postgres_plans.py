@@ -41,7 +41,7 @@ READ = """SELECT (SELECT coalesce(sum(seq_tup_read), 0) FROM pg_stat_user_tables
     (SELECT n_tup_ins FROM pg_stat_user_tables WHERE schemaname = 'fencepost' AND relname = 'operations') AS written"""
 
 
-async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int) -> int:
+async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int, number: int = 2) -> int:
     """Of the tables of the fence, by ``BATCHES`` batches behind a ledger that grew after as many."""
     subject = PostgresSubject(server, dedupe)
     counted: list[int] = []
@@ -53,7 +53,7 @@ async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int) -> int:
         for batch in range(BATCHES):
             first = (half * BATCHES + batch) * BATCH + 2
             attempts = [
-                attempt(f"op{index}", ROWS + index, lane=f"k{index % lanes}" if lanes else "")
+                attempt(f"op{index}", ROWS + index, lane=f"k{index % lanes}" if lanes else "", number=number)
                 for index in range(first, first + BATCH)
             ]
             outcomes = await resource.execute(token(1), "n1", attempts)
@@ -85,6 +85,10 @@ async def test_a_batch_reads_what_is_its_own_of_a_ledger_that_nobody_has_counted
     postgres: PostgresServer, dedupe: Dedupe, lanes: int
 ) -> None:
     assert await rows_read(postgres, dedupe, lanes) < BOUND
+
+
+async def test_first_attempts_skip_the_lookup_and_scan_nothing_either(postgres: PostgresServer) -> None:
+    assert await rows_read(postgres, Dedupe.TABLE, FREE, number=1) < BOUND
 
 
 @pytest.mark.parametrize(

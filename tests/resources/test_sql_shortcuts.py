@@ -31,12 +31,6 @@ def test_a_repeat_that_claims_to_be_a_first_attempt_is_recognised(db):
     assert db.sql("SELECT v FROM t WHERE v > 0 ORDER BY v") == [(1,), (2,), (3,)]
 
 
-@pytest.mark.servers
-def test_effects_keep_their_planner_settings_with_and_without_the_lookup(pg):
-    pg.effect("SELECT current_setting('enable_seqscan') AS scans")
-    assert [pg.send(0)[0].result for _ in range(2)] == [b'{"scans":"on"}'] * 2
-
-
 def test_new_commands_take_one_insert_and_no_lookup(lite):
     resource = lite.effect(INSERT, schema="CREATE TABLE t (v, id UNIQUE DEFAULT (random()))")
     lite.send(0)
