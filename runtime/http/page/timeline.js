@@ -43,7 +43,7 @@ function termsOf(cluster, { elections, activations, happened }) {
 
 export function leaderships(cluster, events) {
   const terms = termsOf(cluster, events);
-  if (!terms.length) return section("Leaderships", empty("No election has been recorded yet."));
+  if (!terms.length) return section("Leaderships", empty("Elections appear once a resource is active."));
   const longest = Math.max(...terms.map((each) => sum(outage(each), "seconds")));
   return section("Leaderships", folded(terms, {
     Leader: (row) => [h("b", row.node), muted(` term\u00a0${row.token.term}`)],
