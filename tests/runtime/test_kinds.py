@@ -81,6 +81,8 @@ def test_no_code_outside_a_kind_asks_which_kind_it_has():
         f"{path}:{node.lineno}"
         for folder in ("cli", "runtime", "raft", "transport", "resources/common")
         for path in (ROOT / folder).rglob("*.py")
+        # These name the servers of guards and sources, which are not resources.
+        if path not in (ROOT / "cli/commands/scope.py", ROOT / "runtime/sources/settings.py")
         for node in filter(asks_for_a_kind, ast.walk(ast.parse(path.read_text())))
     ]
 
