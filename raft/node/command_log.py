@@ -55,6 +55,10 @@ class CommandLog(LoopObserver):
         lines = self._lines
         if lines is Lines.NONE or not self._loop.holds_lease():
             return
+        now = self._loop.now()
+        self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
+        self._allowed_at = now
+        limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, OperationState.SUCCEEDED
         for entry, result in zip(entries, results, strict=True):
             if type(result) is not list:
                 continue
@@ -62,16 +66,20 @@ class CommandLog(LoopObserver):
                 # Dispatch and outcome may have been applied together, and both name the operation.
                 if operation.state not in TERMINAL or operation.rows[-1].index != entry.index:
                     continue
-                if lines is Lines.UNSUCCESSFUL and operation.state is OperationState.SUCCEEDED:
+                success = operation.state is succeeded
+                if success and unwanted:
                     continue
-                self._keep(operation)
+                if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
+                    self._left_out += 1
+                    if self._left_out == 1:
+                        self._report_skipped(now)
+                else:
+                    self._allowed -= success and limited
+                    self._keep(operation)
+        self._report_skipped(now)
 
     def _keep(self, operation: Operation) -> None:
         """Format the line now, because the command may be redriven before it is written."""
-        if len(self._waiting) >= WAITING_MAX or not self._within_bound(operation):
-            self._left_out += 1
-            self._report_skipped(self._loop.now())
-            return
         self._waiting.append(line_of(operation))
         if len(self._waiting) == 1:
             # Later, so that this turn's replies go out first.
@@ -82,17 +90,6 @@ class CommandLog(LoopObserver):
             _write(self._waiting.popleft())
         if self._waiting:
             self._loop.soon(self._write)
-
-    def _within_bound(self, operation: Operation) -> bool:
-        if self._lines is not Lines.SOME or operation.state is not OperationState.SUCCEEDED:
-            return True
-        now = self._loop.now()
-        self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
-        self._allowed_at = now
-        if self._allowed < 1:
-            return False
-        self._allowed -= 1
-        return True
 
     def _report_skipped(self, now: int) -> None:
         if self._left_out and now - self._reported_at >= REPORT_INTERVAL_NS:
