@@ -36,7 +36,9 @@ import uvloop
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
+from fencepost.raft.core.level import SUPPORTED_LEVEL
 from fencepost.raft.core.token import FencingToken
+from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
@@ -49,6 +51,7 @@ from fencepost.storage.identity import DataDirectory
 from fencepost.storage.snapshots import FileSnapshotStore
 
 CLUSTER = "bench"
+FIRST_NS = 1_700_000_000_000_000_000
 BATCH = 512
 HEARTBEAT_MS = 100.0
 BOUND_MS = HEARTBEAT_MS / 2
@@ -82,42 +85,34 @@ sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 # -- the state ----------------------------------------------------------------------------------------
 
 
-def filled(records: int) -> OutboxMachine:
-    """A machine with so many operations, all of them done: each was committed, dispatched and has its outcome."""
-    machine = OutboxMachine()
+def filled(records: int, level: int = SUPPORTED_LEVEL) -> Applier:
+    """A state with so many operations, each of which was committed, dispatched and has succeeded."""
+    applier = Applier({EntryKind.OUTBOX: OutboxMachine(), EntryKind.EMBEDDED: PlainLog()})
+    applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(level) if level > 1 else b"")])
     token = FencingToken(1, 1)
-    index = 0
-
-    def apply(data: bytes) -> Any:
-        nonlocal index
-        index += 1
-        return machine.apply(Entry(index, 1, EntryKind.OUTBOX, 1_700_000_000_000_000_000 + index, data))
-
     for start in range(0, records, BATCH):
-        names = [f"0198f3b2-7c4e-7000-8000-{number:012d}" for number in range(start, min(start + BATCH, records))]
-        first = index + 1
-        for name in names:
-            apply(encode(Command(name, "ledger", "credit", "", PAYLOAD)))
-        rows = range(first, first + len(names))
-        apply(encode(Dispatch("ledger", token, [DispatchRow(row, 1) for row in rows])))
-        apply(encode(Outcome("ledger", token, [OutcomeRow(row, 1, 0, b'{"rows":1}', "", 0) for row in rows])))
-    return machine
+        first = applier.last_applied + 1
+        rows = range(first, first + min(BATCH, records - start))
+        data = [encode(Command(f"0198f3b2-7c4e-7000-8000-{row:012d}", "ledger", "credit", "", PAYLOAD)) for row in rows]
+        data.append(encode(Dispatch("ledger", token, [DispatchRow(row, 1) for row in rows])))
+        data.append(encode(Outcome("ledger", token, [OutcomeRow(row, 1, 0, b'{"rows":1}', "", 0) for row in rows])))
+        applier.apply([Entry(at, 1, EntryKind.OUTBOX, FIRST_NS + first, each) for at, each in enumerate(data, first)])
+    return applier
+
+
+def write_snapshot(path: Path, state: Applier) -> Snapshot:
+    """Create the data directory of the node configured in ``path``, with nothing but a snapshot."""
+    configuration = load(path)
+    node, voters = configuration.node, configuration.voters
+    directory = DataDirectory.open(node.data_dir, cluster_id=configuration.cluster.id, node_id=node.id, voters=voters)
+    with contextlib.closing(directory):
+        label = Snapshot(state.last_applied, 1, FIRST_NS + state.last_applied, Configuration(voters), 0)
+        return FileSnapshotStore.open(directory).write(label, state.capture())
 
 
 def fill(path: Path, records: int) -> None:
-    """Write the data directory of a node that has nothing but a snapshot. Prints its size in bytes."""
     gc.disable()
-    configuration = load(path)
-    machine = filled(records)
-    applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: PlainLog()})
-    applier.last_applied = machine.last_applied
-    directory = DataDirectory.open(
-        configuration.node.data_dir, cluster_id=CLUSTER, node_id=configuration.node.id, voters=configuration.voters
-    )
-    label = Snapshot(machine.last_applied, 1, machine.cluster_time_ns, Configuration(configuration.voters), 0)
-    written = FileSnapshotStore.open(directory).write(label, applier.capture())
-    directory.close()
-    _say(bytes=written.size_bytes)
+    _say(bytes=write_snapshot(path, filled(records)).size_bytes)
 
 
 # -- one node -----------------------------------------------------------------------------------------
