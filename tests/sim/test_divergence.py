@@ -37,7 +37,7 @@ def go_astray(node: SimNode, at: int) -> None:
             node.registers.values["wrong"] = True
         return apply(entry)
 
-    node.applier._apply[3] = wrong
+    node.applier._apply[3] = node.registers.apply = wrong
 
 
 def work(world: World, entries: int) -> None:
@@ -63,7 +63,7 @@ def test_healthy_nodes_agree_at_every_point(ends: list[tuple[str, BaseException]
             newest = node.divergence.ledger.newest
             assert newest is not None
             assert newest[0] == node.applier.last_applied // POINT_ENTRIES * POINT_ENTRIES >= 3 * POINT_ENTRIES
-            assert sorted(newest[1]) == [2, 3]
+            assert sorted(newest[1]) == [2, 3, 4, 5]
             assert point_of(node) == {"agreed": newest[0], "differences": 0}
         assert ends == []
 
