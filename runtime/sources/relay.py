@@ -152,7 +152,7 @@ class Relay:
             self.progress.survey = survey
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True
-            await asyncio.sleep(max(SURVEY_S, 10 * (time.monotonic() - started) if survey and survey.backlog else 0))
+            await asyncio.sleep(max(SURVEY_S, 10 * (time.monotonic() - started) if survey else 0))
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), self._node_loop))

@@ -155,3 +155,12 @@ async def test_writers_notify_only_an_idle_relay(shop, table):
     await table.read(())
     shop.insert(3)
     assert len(notifications) == 1
+
+
+@only_postgres
+async def test_an_application_needs_only_the_insert_privilege(shop):
+    with shop.connection.transaction(force_rollback=True):
+        shop.execute("CREATE ROLE app; GRANT USAGE ON SCHEMA public TO app; GRANT INSERT ON fencepost_outbox TO app")
+        shop.execute("SET LOCAL ROLE app; SET LOCAL search_path = ''")
+        sql = "INSERT INTO public.fencepost_outbox(resource, effect, payload) VALUES ('a', 'b', '1'::jsonb)"
+        assert shop.execute(sql).rowcount == 1
