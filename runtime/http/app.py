@@ -6,6 +6,8 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from prometheus_client.core import CounterMetricFamily
+from prometheus_client.exposition import generate_latest
 from starlette.routing import compile_path
 from starlette.types import Message, Receive, Scope, Send
 
@@ -65,7 +67,7 @@ class NodeApp:
                 await result(scope, receive, partial(self._send_with_state, send))
                 return
             status, lines, body = (result if type(result) is Json else Json(result)).encoded()
-            lines += self._backend.state_headers()
+            lines += self._backend.responding(status)
             await send({"type": "http.response.start", "status": status, "headers": lines})
             await send({"type": "http.response.body", "body": body})
         finally:
@@ -105,12 +107,21 @@ class NodeApp:
     def _scrape(self, outdated: HttpAnswer) -> HttpAnswer:
         """Requests that waited together share one scrape."""
         if self._scraped is outdated:
-            self._scraped = HttpAnswer(200, *scrape(self._node))
+            text, content_type = scrape(self._node)
+            self._scraped = HttpAnswer(200, text + generate_latest(self), content_type)
         return self._scraped
+
+    def collect(self) -> list[CounterMetricFamily]:
+        responses = CounterMetricFamily(
+            "fencepost_http_responses", "Responses to well-formed requests.", labels=["status"]
+        )
+        for status, count in self._backend.responses.items():
+            responses.add_metric([str(status)], count)
+        return [responses]
 
     async def _send_with_state(self, send: Send, message: Message) -> None:
         if "status" in message:
-            message["headers"] = list(dict([*self._backend.state_headers(), *message["headers"]]).items())
+            message["headers"] = list(dict([*self._backend.responding(message["status"]), *message["headers"]]).items())
         await send(message)
 
 

@@ -57,6 +57,7 @@ class Backend:
         self.batch_windows = asyncio.Semaphore(16)
         self.in_flight: dict[str, tuple[Session, Command]] = {}
         self.requests = 0
+        self.responses: Counter[int] = Counter()
         self._crowded = False
         self.frames: dict[object, _Frame] = {}
         self._clients: dict[Principal, Client] = {}
@@ -66,7 +67,9 @@ class Backend:
     def full(self) -> bool:
         return self.requests > REQUESTS_MAX
 
-    def state_headers(self) -> list[tuple[bytes, bytes]]:
+    def responding(self, status: int) -> list[tuple[bytes, bytes]]:
+        """Count a response, and return the headers that all have."""
+        self.responses[status] += 1
         raft = self.node.raft
         return [
             (b"x-fencepost-node", raft.node_id.encode()),

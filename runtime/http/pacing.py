@@ -13,7 +13,7 @@ _BURST_S = 0.005
 
 
 class Pacer:
-    """Runs functions in order of arrival, with pauses that keep their processor time below ``share``."""
+    """Runs functions in order of arrival, with pauses that keep their part of the time below ``share``."""
 
     def __init__(self, share: float) -> None:
         self._share = share
@@ -27,8 +27,9 @@ class Pacer:
             return await asyncio.to_thread(self._timed, work) if on_thread else self._timed(work)
 
     def _timed(self, work: Callable[[], T]) -> T:
-        start, used = max(self._free_at, time.monotonic()), time.thread_time()
+        """Not processor time: on a busy machine, that share could be all that the node gets."""
+        start = time.monotonic()
         try:
             return work()
         finally:
-            self._free_at = start + (time.thread_time() - used) / self._share
+            self._free_at = max(self._free_at, start) + (time.monotonic() - start) / self._share

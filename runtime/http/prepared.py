@@ -62,4 +62,4 @@ class PreparedSubmission:
         backend = self._backend
         backend.requests -= 1
         del backend.in_flight[self._command.operation_id]
-        self._connection.respond(status, headers + backend.state_headers(), body)
+        self._connection.respond(status, headers + backend.responding(status), body)

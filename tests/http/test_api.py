@@ -167,6 +167,7 @@ async def test_every_response_names_index_term_and_leader(http):
         assert int(headers["X-Fencepost-Index"]) >= int(headers["X-Fencepost-Term"]) > 0
         assert headers["X-Fencepost-Leader"] == headers["X-Fencepost-Node"] == "n1"
     assert "default-src 'none'" in headers["content-security-policy"]
+    assert 'fencepost_http_responses_total{status="404"} 2.0' in (await http.get("/metrics")).text
 
 
 @pytest.mark.endure

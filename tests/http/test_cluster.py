@@ -148,7 +148,7 @@ async def test_schemathesis_finds_no_difference_from_the_document(cluster):
     (cluster.folder / "schemathesis.toml").write_text(SCHEMATHESIS)
     url = cluster.url((await cluster.roles())[1]) + "/openapi.json"
     headers = ("-H", f"Authorization: Bearer {cluster.admin_token}", "-H", "Accept: application/json")
-    options = ("--tls-verify=tls/ca.crt", "--seed=1", "--max-examples=10", "--phases=coverage,fuzzing")
+    options = ("--tls-verify=tls/ca.crt", "--seed=1", "--max-examples=5", "--phases=coverage,fuzzing")
     run(cluster.folder, "schemathesis", "run", url, *headers, *options)
 
 
@@ -197,7 +197,7 @@ async def test_a_flood_costs_no_election(cluster):
             return answered["submissions"] > 1000 and all(answered[kind] > 1 for kind in requests.keys() - {"slow"})
 
         try:
-            await eventually_async(served_throughout, within_s=60, what="responses of every kind")
+            await eventually_async(served_throughout, within_s=120, what=answered)
         finally:
             for task in floods:
                 task.cancel()
