@@ -103,6 +103,7 @@ class Ports:
     """Drives the log store, which by default runs its own thread."""
     while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
     """Entered, on any thread, while the log or a snapshot is loaded."""
+    tls_status: Callable[[], dict[str, Any]] = dict
     core: Callable[..., Raft] = Raft
     applier: Callable[..., Applier] = Applier
     """The simulation passes subclasses of these two that report every step to its checks."""
@@ -132,6 +133,7 @@ class AssembledNode:
     def __init__(self, ports: Ports, settings: Settings) -> None:
         self.settings = settings
         self.clock = ports.clock
+        self.tls_status = ports.tls_status
         directory = self.directory = ports.directory
         self._recover(ports)
         # Processes on copies of one directory have the same boot count; this tells them apart.
@@ -321,9 +323,6 @@ class AssembledNode:
     def _links(self) -> dict[str, dict[str, Any]]:
         shown = ("connected", "client_address", "dropped", "queued_bytes", "last_error")
         return {peer: {name: getattr(link, name) for name in shown} for peer, link in self.transport.links().items()}
-
-    def tls_status(self) -> dict[str, Any]:
-        return {}
 
     def disk_status(self) -> dict[str, Any]:
         status = self.log_store.status()

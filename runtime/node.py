@@ -74,6 +74,7 @@ class ComposedNode(AssembledNode):
             runtime=lambda: parts.runtime(event_loop, self._close_resources),
             resources=lambda: {**make_resources(configuration, os.environ), **parts.resources},
             sources=sources,
+            tls_status=lambda: tls_status(configuration, self.tls),
             machine=PlainLog() if parts.machine is None else parts.machine,
             while_loading=while_loading,
         )
@@ -118,9 +119,6 @@ class ComposedNode(AssembledNode):
         node = self.configuration.node
         credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of, insecure=node.insecure)
         return Client([node.client], cluster_id=self.configuration.cluster.id, credentials=credentials)
-
-    def tls_status(self) -> dict[str, Any]:
-        return tls_status(self.configuration, self.tls)
 
     async def start(self) -> None:
         for warning in plain_warnings(self.configuration):
