@@ -8,7 +8,7 @@
 #   make endure    the long tests, with real processes, servers and disks
 #   make outbox    100,000 commands on real nodes under faults, about ten minutes; build/outbox.json
 #   make soak      like prove, with new seeds for an hour
-#   make bench     the log against the raw disk, and throughput against etcd
+#   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make coverage  the test suite with a report of what it does not reach
 
 PYTHON ?= python3
@@ -57,12 +57,16 @@ outbox: $(VENV)/dev.stamp
 soak: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)
 
-bench: $(VENV)/runtime.stamp
+bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.storage $(STORAGE_ARGS)
 	$(PY) -m benchmarks.compare $(ARGS)
 	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
 	$(PY) -m benchmarks.snapshots
+	$(PY) -m benchmarks.failover
+	$(PY) -m benchmarks.http
 	$(PY) -m benchmarks.leases
+	$(PY) -m benchmarks.sources
+	$(PY) -m benchmarks.growth
 
 coverage: $(VENV)/dev.stamp
 	$(PY) -m coverage run -m pytest $(ARGS)
