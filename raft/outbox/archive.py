@@ -5,7 +5,7 @@ What stays in memory is twelve bytes per id, so a new id is recognised without a
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import TypeVar
@@ -21,7 +21,7 @@ from .operation import Operation
 VOLUME_BYTES = 8 << 20
 CACHED_BLOCKS = 16
 
-_BUCKET_MASK = (1 << 16) - 1
+_BUCKET_MASK = (1 << 17) - 1
 _KEY = Struct("<q").pack
 _RECORD = Struct("<qI")
 """The hash of an id and the number of its block. Hashes differ between processes and are never stored."""
@@ -45,8 +45,8 @@ class Archive:
         """The newest blocks, which are not yet joined. Each has a volume of its own, in memory."""
         self.failure: StorageError | None = None
         """The last failed read. The node must stop, since it no longer knows every id."""
-        self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
-        """Records by the low bits of their hash, oldest first."""
+        self._buckets: list[bytes] = []
+        """Records by the low bits of their hash, oldest first. Bytes, because a bytearray costs another cache miss."""
         self._lows: deque[Block] = deque()
         """The blocks after the first whose lowest index is below that of all later ones."""
         self._front: tuple[Head, list[Run]] = Head([], [], []), []
@@ -75,6 +75,7 @@ class Archive:
 
     def register(self, block: Block, head: Head) -> None:
         """Make the operations of the next block known."""
+        self._buckets = self._buckets or [b""] * (_BUCKET_MASK + 1)
         number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
         block.low, block.high = min(head.indexes), max(head.indexes)
         block.states = tuple({run.state: None for run in head.runs})
@@ -102,11 +103,13 @@ class Archive:
 
     def get(self, operation_id: str) -> Operation | None:
         """A copy of the operation with that id."""
-        hashed = hash(operation_id)
-        bucket = self._buckets.get(hashed & _BUCKET_MASK)
-        if bucket is None or bucket.find(_KEY(hashed)) < 0:
+        if not self.count:
             return None
-        for other, number in _RECORD.iter_unpack(bytes(bucket)):
+        hashed = hash(operation_id)
+        bucket = self._buckets[hashed & _BUCKET_MASK]
+        if not bucket.partition(_KEY(hashed))[1]:  # Faster than find() or ``in``.
+            return None
+        for other, number in _RECORD.iter_unpack(bucket):
             if other == hashed:
                 ids, start = self._head(number)[0].ids, self._start(number)
                 if operation_id in ids[start:]:
@@ -160,7 +163,7 @@ class Archive:
         ids = self._front[0].ids[start : self.skipped]
         self.count -= len(ids)
         for hashed in map(hash, ids):
-            del buckets[hashed & _BUCKET_MASK][:size]
+            buckets[hashed & _BUCKET_MASK] = buckets[hashed & _BUCKET_MASK][size:]
         return ids, self._drop_first() if self.skipped == len(self._front[1]) else None
 
     def _drop_first(self) -> Block:

@@ -6,8 +6,9 @@ part of the format.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
-from itertools import groupby, islice
+from itertools import accumulate, groupby, islice
 from operator import attrgetter
 
 from .operation import Operation
@@ -35,13 +36,11 @@ def seal(state: OutboxState, finished: int) -> None:
     state.unsealed = 0
     state.remove_operations(operations)
     terms = state.terms - sum([operation_terms(each) for each in operations if each.stored_digest])
-    start = weight = 0
-    left = sum(weights)
-    for end, each in enumerate(weights, 1):
-        weight += each
-        if weight >= block_weight and left - weight >= block_weight // 2:
-            terms += state.archive.append(operations[start:end]).term
-            start, left, weight = end, left - weight, 0
+    start, sums = 0, list(accumulate(weights, initial=0))
+    last_cut = bisect_left(sums, sums[-1] - block_weight // 2 + 1)  # Less than half a block joins the one before.
+    while (end := bisect_left(sums, sums[start] + block_weight)) < last_cut:
+        terms += state.archive.append(operations[start:end]).term
+        start = end
     state.terms = sum_of(terms + state.archive.append(operations[start:]).term)
 
 

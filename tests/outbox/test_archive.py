@@ -187,13 +187,21 @@ def test_large_payloads_get_blocks_of_their_own_and_bounded_volumes(monkeypatch)
     assert max(each.name.size for each in machine.archive.volumes) < 400_000
 
 
+def test_an_id_that_is_forgotten_within_a_batch_is_new_in_that_batch():
+    machine = finish(compact_machine(), 100)
+    write(machine, Retention(MINUTE_NS, 0))
+    commands = [Command(name, "ledger", "credit", "", b"{}") for name in ("a", "b", "op134")]
+    assert "op134" in machine.operations
+    assert not write(machine, *commands, time_ns=2 * MINUTE_NS)[-1].replayed
+
+
 def test_forgetting_is_paced_and_leaves_nothing():
     machine = finish(compact_machine(), 100)
     write(machine, Retention(1, 0), time_ns=MINUTE_NS)
     assert machine.forgotten == 65
     write(machine, Tick())
     kept = machine.archive
-    assert not any([machine.operations, kept.volumes, kept.loose, kept.blocks, *kept._buckets.values()])
+    assert not any([machine.operations, kept.volumes, kept.loose, kept.blocks, *kept._buckets])
 
 
 @pytest.mark.endure
@@ -209,7 +217,7 @@ def test_forgetting_is_paced_and_leaves_nothing():
         (sealing._take, "sorted(group, key=_index)", "list(group)"),
         (blocks.encode_block, "groupby(operations, _shared)", "((_shared(each), [each]) for each in operations[::-1])"),
         (archive.Archive.register, "self._lows[-1].low > block.low", "False"),
-        (archive.Archive.forget_oldest, "[:size]", "[:0]; buckets.clear()"),
+        (archive.Archive.forget_oldest, "[size:]", "[:0]; buckets[:] = [b''] * len(buckets)"),
         (retention.forget_run, "latest_believed_ns(ids, run.submitted_ns)", "0"),
         (snapshot._load_archive, "head.unsealed", "0"),
         (listing._archived, " and heap[0][0] < start", ""),
@@ -217,4 +225,9 @@ def test_forgetting_is_paced_and_leaves_nothing():
 )
 def test_a_planted_fault_is_found(function, line, fault):
     with planted(function, line, fault), pytest.raises((AssertionError, KeyError, StorageCorrupt)):
-        test_many_random_logs()
+        all_comparisons()
+
+
+def all_comparisons():
+    test_an_id_that_is_forgotten_within_a_batch_is_new_in_that_batch()
+    test_many_random_logs()
