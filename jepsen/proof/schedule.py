@@ -53,8 +53,8 @@ CLIENTS_MAX = 4
 TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (800, 2400))
 """Heartbeat and election timeout."""
 HOLDERS = 3
-HOLDERS_EVERY = 5
-"""Every fifth seed has holders of scopes, and their faults in addition to the others."""
+HOLDERS_EVERY = 16
+"""Every sixteenth seed has holders of scopes, and their faults in addition to the others."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 
 DIRECTED = {
@@ -89,8 +89,11 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
             settings["resources"] += f" {needed}"
     faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)
     if holders:
+        # Spread out, because at the usual pace the cluster is seldom available long enough for a lease to expire.
+        faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
+        settings["think_ms"] *= 3
         random = stream(seed, "holder faults")
-        more = _faults(random, random.sample(HOLDER_KINDS, 4), safety_ns, 2 * scale.pace_ns)
+        more = _faults(random, random.sample(HOLDER_KINDS, 4), safety_ns, 4 * scale.pace_ns)
         faults = tuple(sorted(faults + more, key=lambda fault: fault.at_ns))
     return Plan(seed, nodes or focus.nodes or drawn, clients, hard_state, settings, safety_ns, quiet_ns, faults)
 
