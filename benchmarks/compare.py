@@ -108,6 +108,24 @@ async def run(arguments: argparse.Namespace) -> dict[str, Any]:
     return {"machine": machine(), "value_bytes": VALUE_BYTES, "rows": rows}
 
 
+def plot(rows: list[dict[str, Any]], path: Path) -> None:
+    from matplotlib import rc_context
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(7.5, 4.2), layout="constrained")
+    axes = figure.subplots()
+    for what in dict.fromkeys(row["what"] for row in rows):
+        rates, latencies = zip(*[(row["rate"], row["p50_ms"]) for row in rows if row["what"] == what], strict=True)
+        axes.plot(rates, latencies, "ks--" if what == "etcd" else "o-", label=MODES.get(what, "etcd put"))
+    counts = ", ".join(dict.fromkeys(str(row["submitters"]) for row in rows))
+    axes.set(xlabel="operations per second", ylabel="median latency, ms", yscale="log", title=f"{counts} outstanding")
+    axes.yaxis.set_major_formatter("{x:g}")
+    axes.grid(alpha=0.3)
+    figure.legend(loc="outside lower center", ncols=2, frameon=False)
+    with rc_context({"svg.fonttype": "none"}):
+        figure.savefig(path)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
@@ -115,8 +133,11 @@ def main() -> None:
     parser.add_argument("--submitters", default="1,64,256,1000", help="how many are outstanding, comma-separated")
     parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES))
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
+    parser.add_argument("--plot", type=Path, help="draw latency against rate into this SVG or PNG file")
     arguments = parser.parse_args()
     report = asyncio.run(run(arguments))
+    if arguments.plot:
+        plot(report["rows"], arguments.plot)
     if arguments.json:
         arguments.json.write_text(json.dumps(report, indent=2) + "\n")
 
