@@ -5,7 +5,7 @@
 Three real node processes on loopback, all their files on one disk, and one load process over the leader's
 address. A command counts when its outcome is committed: it was submitted, committed, put into the database
 by one fenced transaction and put on record. The plain proposal is the log alone. All of them take
-turns within each round, so that whatever else the machine does falls on all; figures are medians over the
+turns within each round, and disturbed runs are repeated; figures are medians over the
 rounds, ratios to the log are medians of the ratios within a round. A value has 200 bytes. Processor time is that of
 the three nodes and the database server together, for each command: it depends least on what else runs.
 
@@ -18,8 +18,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
-import platform
 import sqlite3
 import statistics
 import subprocess
@@ -28,10 +26,12 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from benchmarks.rounds import alternate, machine
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import PostgresServer
 from fencepost.raft.core.errors import ConfigurationError
@@ -95,7 +95,6 @@ def measure(
 
 async def run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     submitters = [int(number) for number in arguments.submitters.split(",")]
-    samples: dict[tuple[Way, int], list[dict[str, float]]] = {}
     with _postgres(folder) as server:
         url = server.url if server else ""
         ways = [way for way in WAYS if url or way.resource not in DEDUPES]
@@ -109,15 +108,13 @@ async def run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
             await cluster.ready()
             endpoints = list(cluster.endpoints.values())
             nodes = [process.pid for process in cluster.processes.values()]
-            for round_number in range(1, arguments.rounds + 1):
-                for count in submitters:
-                    for way in ways:
-                        processes = [*nodes, server.process.pid] if server and way.resource in DEDUPES else nodes
-                        sample = await asyncio.to_thread(
-                            measure, way, count, arguments.seconds, endpoints, folder, processes
-                        )
-                        samples.setdefault((way, count), []).append(sample)
-                print(f"round {round_number} measured", file=sys.stderr)
+            contenders = {}
+            for count in submitters:
+                for way in ways:
+                    processes = [*nodes, server.process.pid] if server and way.resource in DEDUPES else nodes
+                    load = (way, count, arguments.seconds, endpoints, folder, processes)
+                    contenders[way, count] = partial(asyncio.to_thread, measure, *load)
+            samples = await alternate(contenders, arguments.rounds)
         executed = await check(folder, sorted({way.resource for way in ways if way.resource}), url)
     return summarize(samples, executed)
 
@@ -186,7 +183,7 @@ def summarize(samples: dict[tuple[Way, int], list[dict[str, float]]], executed: 
             }
         )
     return {
-        "machine": {"cores": os.cpu_count(), "platform": platform.platform(), "python": platform.python_version()},
+        "machine": machine(),
         "value_bytes": VALUE_BYTES,
         "rows": rows,
         "exactly_once": executed,
@@ -194,9 +191,7 @@ def summarize(samples: dict[tuple[Way, int], list[dict[str, float]]], executed: 
 
 
 def show(report: dict[str, Any]) -> None:
-    machine = report["machine"]
-    print(f"\n{machine['cores']} cores, {machine['platform']}, Python {machine['python']}; "
-          f"three nodes, values of {report['value_bytes']} bytes, every write synced")  # fmt: skip
+    print(f"{report['machine']}\nthree nodes, values of {report['value_bytes']} bytes, every write synced")
     print(f"{'outstanding':>11}  {'executed, outcome committed':<36} {'per second':>10} {'p50 ms':>8} {'p99 ms':>8} "
           f"{'x log':>7} {'processor us':>13}")  # fmt: skip
     for row in report["rows"]:
