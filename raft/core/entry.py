@@ -11,6 +11,9 @@ from typing import NamedTuple
 
 from .configuration import Configuration
 
+new_tuple = tuple.__new__
+"""``new_tuple(cls, all_fields)`` makes a named tuple in half the time of ``cls(...)``. For per-command code."""
+
 
 class EntryKind(IntEnum):
     """Which state machine an entry is for. Several machines share one log.

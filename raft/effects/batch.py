@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..core.entry import new_tuple
 from ..core.errors import FencepostError
 from ..core.errors import Outcome as OutcomeOf
 from ..core.token import FencingToken
@@ -36,6 +37,8 @@ class Batch:
     outcomes: list[AttemptOutcome] = field(default_factory=list)
     beside: bool = False
     """It runs without waiting for its dispatch entry. Stored, because a resource's guarantee can change meanwhile."""
+    deferred: bool = False
+    """Its entries may wait for the next log write."""
     raised: bool = False
     """Its outcomes stand for an exception, which says nothing about earlier attempts."""
     crashed: bool = False
@@ -49,7 +52,7 @@ class Batch:
 
 
 def attempt_of(operation: Operation, number: int, age_ns: int = 0) -> Attempt:
-    return Attempt(
+    fields = (
         operation.operation_id,
         operation.place,
         operation.term,
@@ -60,6 +63,7 @@ def attempt_of(operation: Operation, number: int, age_ns: int = 0) -> Attempt:
         number,
         age_ns,
     )
+    return new_tuple(Attempt, fields)
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:
@@ -96,10 +100,10 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
 def _fits(outcome: Any) -> bool:
     if not isinstance(outcome, AttemptOutcome):
         return False
-    fields: tuple[Any, ...] = tuple(outcome)
+    fields: tuple[Any, ...] = outcome
     status, result, error, replayed, pause_ns = fields
     types = type(result) is bytes and isinstance(error, str) and isinstance(pause_ns, int)
-    types = types and isinstance(replayed, int | None)
+    types = types and (replayed is None or isinstance(replayed, int))
     return types and status in _STATUSES and 0 <= pause_ns < TIME_NS_MAX
 
 

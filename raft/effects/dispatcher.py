@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ..core.entry import new_tuple
 from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
 from ..logs import get_logger
 from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
@@ -20,7 +21,11 @@ from .policy import OnDead, age_ns, judge
 from .proposing import propose
 from .queue import DispatchQueue
 
+BUSY_NS = 50_000_000
+"""For this long after a successful batch, more are expected and log writes are worth sharing."""
+
 _LOG = get_logger("fencepost.effects")
+_SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(Verdict.SUCCEEDED)
 _SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
@@ -58,6 +63,7 @@ class Dispatcher:
         self._running = 0
         self._suspended = True
         self._batch_max = dispatch_policy.slow_start
+        self._busy_until_ns = 0
         self._suspects = Suspects()
         horizons = (dispatch_policy.horizon_ns, getattr(resource, "retry_horizon_ns", 0))
         self._retry_horizon_ns: int = min(filter(None, horizons), default=0)
@@ -115,7 +121,17 @@ class Dispatcher:
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
 
     def _may_run_beside(self, operations: list[Operation]) -> bool:
-        return not any(waits_for_its_dispatch(each) or each.index in self._held for each in operations)
+        if self._held and any(each.index in self._held for each in operations):
+            return False
+        return not any(map(waits_for_its_dispatch, operations))
+
+    def _may_defer(self, operations: list[Operation]) -> bool:
+        """Whether the batch's entries may wait for the next write, which makes a crash more likely to lose them."""
+        if self._cluster_time_ns() >= self._busy_until_ns:
+            return False
+        # A redrive at a new place relies on the count of lost attempts, as does giving up a command that kills leaders.
+        term = self._authority.token.term
+        return not self._resource.dedupes_by_place and all(each.term == term for each in operations)
 
     def _start(self, operations: list[Operation]) -> None:
         attempts = [
@@ -125,14 +141,16 @@ class Dispatcher:
         batch = Batch(operations, attempts)
         # A fenced resource checks token and id atomically with the effect, so it need not wait for the commit.
         batch.beside = self._resource.guarantee is Guarantee.FENCED and self._may_run_beside(operations)
+        batch.deferred = batch.beside and self._may_defer(operations)
         self._running += 1
         self._batches.add(batch)
-        rows = [DispatchRow(operation.index, operation.attempt + 1) for operation in operations]
+        rows = [new_tuple(DispatchRow, (each.index, each.attempt + 1)) for each in operations]
         propose(
             self._proposer,
             Dispatch(self._resource.name, self._authority.token, rows),
             applied=partial(self.dispatched, batch),
             failed=partial(self._dispatch_lost, batch),
+            deferred=batch.deferred,
         )
         if batch.beside:
             self._execute(batch)
@@ -142,7 +160,7 @@ class Dispatcher:
             # The lease has lapsed. It may come back, so the batch must return to the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
-        given_up = [self._why_not(operation) for operation in batch.operations]
+        given_up = [self._why_not(each) if each.lost or each.unsure else "" for each in batch.operations]
         if any(given_up):
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
@@ -242,7 +260,9 @@ class Dispatcher:
         now = self._cluster_time_ns()
         refusal_tells = self._resource.refusal_tells and not batch.raised
         rows = [
-            judge(
+            new_tuple(OutcomeRow, (operation.index, attempt.number, _SUCCESS, outcome.result, "", 0))
+            if outcome.status == _SUCCEEDED
+            else judge(
                 operation,
                 attempt.number,
                 outcome,
@@ -258,16 +278,24 @@ class Dispatcher:
             for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
         ]
         entries = [Outcome(self._resource.name, self._authority.token, part) for part in in_parts(rows)]
-        succeeded = sum(1 for outcome in batch.outcomes if outcome.status == AttemptStatus.SUCCEEDED)
+        succeeded = [outcome.status for outcome in batch.outcomes].count(_SUCCEEDED)
         if succeeded:
             self._on_success()
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
-        propose(self._proposer, *entries, applied=partial(self.finished, batch), failed=partial(self.late, batch))
+        deferred = batch.deferred and succeeded == len(rows) and not self._proposer.outcomes_awaited()
+        propose(
+            self._proposer,
+            *entries,
+            applied=partial(self.finished, batch),
+            failed=partial(self.late, batch),
+            deferred=deferred,
+        )
         self._running -= 1
         if succeeded == len(batch.outcomes):
             # The effects are durable, and the resource deduplicates them after a crash. So their lanes need not wait
             # for the outcomes to commit.
             self._release_lanes(batch)
+            self._busy_until_ns = now + BUSY_NS
 
     def _may_be_missing(self, operation: Operation, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
         """Whether an earlier leader's unrecorded attempt may have been applied, despite this outcome.

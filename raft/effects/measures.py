@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from ..core.token import FencingToken
 from ..measures import EFFECT_BOUNDS_S, Seconds
@@ -18,7 +19,7 @@ class ResourceMeasures:
         self.attempts = 0
         self.retries = 0
         """Attempts that were not their command's first."""
-        self.outcomes = dict.fromkeys(AttemptStatus, 0)
+        self.outcomes: dict[Any, int] = dict.fromkeys(AttemptStatus, 0)
         self.replayed = 0
         """Duplicate attempts that the resource recognised and skipped."""
         self.refused: list[tuple[FencingToken, Sequence[Attempt]]] = []
@@ -43,7 +44,7 @@ class ResourceMeasures:
 
     def judged(self, outcomes: Sequence[AttemptOutcome]) -> None:
         for outcome in outcomes:
-            self.outcomes[AttemptStatus(outcome.status)] += 1
+            self.outcomes[outcome.status] += 1
             if outcome.replayed:
                 self.replayed += 1
 

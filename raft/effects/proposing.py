@@ -15,7 +15,11 @@ _P = ParamSpec("_P")
 class NodeLoop(Protocol):
     """What effects need of ``raft.node.loop.RaftLoop``."""
 
+    outcomes_awaited: Callable[[], bool]
+
     def propose_internal(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
+
+    def propose_deferred(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
 
     def wake(self) -> None: ...
 
@@ -47,10 +51,12 @@ def propose(
     *entries: OutboxEntry,
     applied: Callable[[], None] = lambda: None,
     failed: Callable[[], None] = lambda: None,
+    deferred: bool = False,
 ) -> None:
     """Append ``entries``. Calls ``applied`` when the last one is applied, or ``failed`` if leadership ends first."""
     is_last = [False] * (len(entries) - 1) + [True]
-    proposer.propose_internal(EntryKind.OUTBOX, [encode(entry) for entry in entries], _Sink(applied, failed), is_last)
+    append = proposer.propose_deferred if deferred else proposer.propose_internal
+    append(EntryKind.OUTBOX, [encode(entry) for entry in entries], _Sink(applied, failed), is_last)
 
 
 @dataclass(slots=True)

@@ -18,6 +18,8 @@ _RETRY_WAIT = OperationState.RETRY_WAIT
 _DEAD = OperationState.DEAD
 
 BLOCKED_LANES_SHOWN = 10
+BATCH_BYTES_MAX = 16 << 20
+"""A batch ends once its payloads reach this size, because they are hashed and archived on the node's loop."""
 
 
 class DispatchQueue:
@@ -177,8 +179,8 @@ class DispatchQueue:
         An operation whose id is in ``isolated`` is taken alone.
         """
         batch: list[Operation] = []
-        ready = self._ready
-        while ready and len(batch) < limit:
+        ready, room = self._ready, BATCH_BYTES_MAX
+        while ready and len(batch) < limit and room > 0:
             if isolated and self._head_id(ready[0]) in isolated:
                 if batch:
                     break
@@ -187,6 +189,7 @@ class DispatchQueue:
             if not isinstance(item, str):
                 if self.startable(item):
                     batch.append(item)
+                    room -= len(item.payload)
                 continue
             lane = self._lanes.get(item)
             if lane is None or item in self._busy or item in self._standing:
@@ -196,10 +199,12 @@ class DispatchQueue:
                 continue
             self._busy.add(item)
             batch.append(lane.popleft())
+            room -= len(batch[-1].payload)
             while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
-                if isolated and lane[0].operation_id in isolated:
+                if room <= 0 or (isolated and lane[0].operation_id in isolated):
                     break
                 batch.append(lane.popleft())
+                room -= len(batch[-1].payload)
         return batch
 
     def _head_id(self, item: Operation | str) -> str:

@@ -59,6 +59,8 @@ _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
 WRITES_UNDER_WAY_MAX = 2
 """Proposals wait while this many writes are pending (group commit)."""
+DEFERRAL_NS = 10_000_000
+"""How long a deferred proposal waits for another one to share a write with."""
 
 
 class RaftLoop:
@@ -79,6 +81,8 @@ class RaftLoop:
         self.divergence: DivergenceWatch | None = None
         self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
         """Disconnects a peer, and gives it the error when it reconnects."""
+        self.outcomes_awaited: Callable[[], bool] = lambda: True
+        """Whether any client waits for a command to finish."""
         self.stopped = False
         self.failed: asyncio.Future[BaseException] = loop.create_future()
         self.event_loop = loop
@@ -93,6 +97,8 @@ class RaftLoop:
         self._scheduled = False
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
+        self._will_propose = False
+        """A turn is running and has yet to look at the buffer."""
 
     # -- state -------------------------------------------------------------------------------------
 
@@ -239,6 +245,18 @@ class RaftLoop:
             sink.refused(keys, "NOT_LEADER", "")
         else:
             self._buffer.internal.append(Proposal(kind, data, sink, keys))
+            self._wake_to_propose()
+
+    def propose_deferred(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
+        """:meth:`propose_internal` for entries that nothing waits for. They join the next write, in order."""
+        if self.stopped:
+            sink.refused(keys, "NOT_LEADER", "")
+        else:
+            self._buffer.defer(Proposal(kind, data, sink, keys), self._clock.monotonic_ns() + DEFERRAL_NS)
+            self._wake_to_propose()
+
+    def _wake_to_propose(self) -> None:
+        if not self._will_propose:
             self.wake()
 
     def read(self, sink: ReadSink, *, lease: bool = False) -> None:
@@ -328,6 +346,7 @@ class RaftLoop:
             now = self._clock.monotonic_ns()
             for waiting in (self.waiters, self.reads, self.transfers):
                 waiting.expire(now)
+        self._will_propose = True
         inbox, self._inbox = self._inbox, []
         buffer, raft = self._buffer, self.raft
         step = raft.step
@@ -353,15 +372,18 @@ class RaftLoop:
             self.cluster_time.poll(now)
         for observer in self.executor.observers:
             observer.before_turn_ends(now)
-        if (buffer.clients or buffer.internal) and not self._proposals_wait() and not self.stopped:
+        self._will_propose = False
+        if (buffer.clients or buffer.internal) and not self._proposals_wait(now) and not self.stopped:
             self._propose()
         if not self.stopped:
             deadline = raft.deadline()
             if reads or self.transfers:
                 deadline = min(deadline, self.reads.deadline(), self.transfers.deadline())
+            if buffer.deferred and now < buffer.deferred_until:
+                deadline = min(deadline, buffer.deferred_until)
             self._timer.arm(deadline)
 
-    def _proposals_wait(self) -> bool:
+    def _proposals_wait(self, now: int) -> bool:
         """Whether proposals stay in the buffer.
 
         While writes are pending, the next one collects everything that arrives (group commit). Proposals also wait once
@@ -370,6 +392,8 @@ class RaftLoop:
         raft = self.raft
         if raft.role is not Role.LEADER:
             return False
+        if not self._buffer.is_due(now):
+            return True
         handing_over = raft.transfer is not None and raft.transfer.told_at > 0
         return handing_over or not self.cluster_time.known or len(raft.pending_writes) >= WRITES_UNDER_WAY_MAX
 

@@ -24,13 +24,25 @@ class ProposalBuffer:
         self.clients: list[Proposal] = []
         self.internal: list[Proposal] = []
         self.client_bytes = 0
+        self.deferred = 0
+        """How many of ``internal`` need no write of their own before ``deferred_until``."""
+        self.deferred_until = 0
+
+    def defer(self, proposal: Proposal, until: int) -> None:
+        if not self.deferred:
+            self.deferred_until = until
+        self.deferred += 1
+        self.internal.append(proposal)
+
+    def is_due(self, now: int) -> bool:
+        return bool(self.clients) or len(self.internal) > self.deferred or now >= self.deferred_until
 
     def add(self, proposal: Proposal) -> None:
         self.client_bytes += sum(map(len, proposal.data))
         self.clients.append(proposal)
 
     def take(self) -> list[Proposal]:
-        internal, self.internal = self.internal, []
+        internal, self.internal, self.deferred = self.internal, [], 0
         return internal + self.take_clients()
 
     def take_clients(self) -> list[Proposal]:

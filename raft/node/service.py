@@ -6,9 +6,9 @@ A frame of requests becomes one batch of proposals, and a turn's answers leave i
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
-from ..core.entry import Entry, EntryKind, Snapshot
+from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, digest
@@ -31,16 +31,11 @@ _DONE = int(AnswerStatus.DONE)
 _UNCOMMITTED = "leadership was lost before it committed"
 
 
-class _Key(NamedTuple):
-    connection: Connection
-    request_id: int
-    wait: int
-
-
-class _DoneWaiter(NamedTuple):
-    connection: Connection
-    request_id: int
-    replayed: bool
+_Key = tuple[Connection, int, int]
+"""A request's connection, id and :class:`Wait`."""
+_WAIT = 2
+_DoneWaiter = tuple[Connection, int, bool]
+"""A request's connection and id, and whether it repeated a known command."""
 
 
 class ClientService(LoopObserver):
@@ -65,6 +60,7 @@ class ClientService(LoopObserver):
         self._proposals = _ClientSink(self)
         self._answers: dict[Connection, list[Answer]] = {}
         self._done_waiters: dict[int, list[_DoneWaiter]] = {}
+        loop.outcomes_awaited = lambda: bool(self._done_waiters)
         self._done_expire_at = 0
         self.draining = False
         self.replayed = 0
@@ -80,16 +76,21 @@ class ClientService(LoopObserver):
         """Refuse new commands before a stop. Queries and repeats are still answered."""
         self.draining = True
 
-    def submit(self, connection: Connection, requests: list[SubmitRequest]) -> None:
+    def submit(
+        self, connection: Connection, requests: list[SubmitRequest], authorize: Callable[[Command], None] | None = None
+    ) -> None:
+        """``authorize`` sees each command before the state is consulted, and raises to refuse it."""
         keys: list[_Key] = []
         data: list[bytes] = []
         known = self._machine.operations
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
         for request_id, wait, body in requests:
-            key = _Key(connection, request_id, wait)
+            key = (connection, request_id, wait)
             operation = None
             try:
                 command = decode_submission(body)
+                if authorize is not None:
+                    authorize(command)
                 operation = known.get(command.operation_id)
                 if operation is not None:
                     # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
@@ -121,9 +122,9 @@ class ClientService(LoopObserver):
                 error = CommandInvalid(f"entry of {len(body)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
                 self._refuse(connection, request_id, error)
             elif len(body) > entry_bytes_max:
-                self.refused([_Key(connection, request_id, Wait.COMMITTED)], "TOO_LARGE", "")
+                self.refused([(connection, request_id, Wait.COMMITTED)], "TOO_LARGE", "")
             else:
-                keys.append(_Key(connection, request_id, Wait.COMMITTED))
+                keys.append((connection, request_id, Wait.COMMITTED))
                 data.append(body)
         if keys and self.draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
@@ -207,8 +208,8 @@ class ClientService(LoopObserver):
         """Drop the waiters of closed connections, since a command may outlive its clients by far."""
         closed, self._closed = self._closed, set()
         for index, waiters in list(self._done_waiters.items()):
-            if any(waiter.connection in closed for waiter in waiters):
-                left = [waiter for waiter in waiters if waiter.connection not in closed]
+            if any(waiter[0] in closed for waiter in waiters):
+                left = [waiter for waiter in waiters if waiter[0] not in closed]
                 if left:
                     self._done_waiters[index] = left
                 else:
@@ -243,11 +244,12 @@ class ClientService(LoopObserver):
         self._loop.wake()
 
     def _failed(self, key: _Key, error: Exception, *, committed: bool) -> None:
+        connection, request_id, _ = key
         failure = request_failure("submit", error)
         if committed:
             self.answer_all([key], AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", failure.message)
         else:
-            self._refuse(key.connection, key.request_id, failure)
+            self._refuse(connection, request_id, failure)
 
     def _answer_submission(self, key: _Key, result: SubmitResult | Expired) -> None:
         connection, request_id, wait = key
@@ -268,7 +270,7 @@ class ClientService(LoopObserver):
             self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
         elif wait == Wait.DONE and operation.state not in TERMINAL:
             waiters = self._done_waiters.setdefault(operation.index, [])
-            waiters.append(_DoneWaiter(connection, request_id, replayed))
+            waiters.append((connection, request_id, replayed))
         else:
             self.queue(connection, _done_answer(request_id, operation, replayed))
 
@@ -314,17 +316,18 @@ def _unknown_answer(request_id: int, operation: Operation, replayed: bool, why: 
 
 def _done_answer(request_id: int, operation: Operation, replayed: bool) -> Answer:
     failed = operation.state is not OperationState.SUCCEEDED and operation.state in TERMINAL
-    return Answer(
+    fields = (
         request_id,
         _DONE,
         operation.index,
         operation.term,
         replayed,
-        operation.state.value,
+        str(operation.state),
         operation.result,
         "COMMAND_FAILED" if failed else "",
         operation.error if failed else "",
     )
+    return new_tuple(Answer, fields)
 
 
 class _ClientSink(ProposalSink):
@@ -340,14 +343,14 @@ class _ClientSink(ProposalSink):
         queue = self._service.queue
         for (connection, request_id, _), entry, result in zip(keys, entries, results, strict=True):
             body = result if type(result) is bytes else b""
-            queue(connection, Answer(request_id, _DONE, entry.index, entry.term, False, "", body, "", ""))
+            queue(connection, new_tuple(Answer, (request_id, _DONE, entry.index, entry.term, False, "", body, "", "")))
 
     def lost(self, keys: Sequence[_Key]) -> None:
-        keys = [key for key in keys if key.wait != Wait.ACCEPTED]
+        keys = [key for key in keys if key[_WAIT] != Wait.ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[_Key]) -> None:
-        keys = [key for key in keys if key.wait != Wait.ACCEPTED]
+        keys = [key for key in keys if key[_WAIT] != Wait.ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
 
 
@@ -363,7 +366,7 @@ class _SubmissionSink(_ClientSink):
 
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         for key, result in zip(keys, results, strict=True):
-            if key.wait != Wait.ACCEPTED:  # Else answered when it was appended, and only once.
+            if key[_WAIT] != Wait.ACCEPTED:  # Else answered when it was appended, and only once.
                 try:
                     self._service._answer_submission(key, result)
                 except Exception as error:

@@ -22,7 +22,7 @@ class SystemRandomness:
     """``ports.Randomness`` seeded by the operating system."""
 
     def __init__(self) -> None:
-        self._random = random.SystemRandom()
+        self._random = random.Random()  # Only for jitter, which a follower draws for every message.
 
     def between(self, low: int, high: int) -> int:
         return self._random.randint(low, high)

@@ -258,7 +258,7 @@ def decode_submission(data: bytes) -> Command:
         raise CommandInvalid("not a submission of format 1")
     try:
         command: Command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CommandInvalid(f"submission cannot be decoded: {error}") from error
     # The leader does not parse payloads: an invalid one that a client lets through fails at its resource.
     _check_sizes(command)
@@ -277,16 +277,18 @@ def check_command(command: Command) -> None:
 
 
 def _check_sizes(command: Command) -> None:
-    _check_name("operation id", command.operation_id, OPERATION_ID_BYTES_MAX, required=True)
-    _check_name("resource", command.resource, NAME_BYTES_MAX, required=True)
-    _check_name("effect", command.effect, NAME_BYTES_MAX, required=True)
-    _check_name("lane", command.lane, LANE_BYTES_MAX, required=False)
-    if len(command.payload) > PAYLOAD_BYTES_MAX:
+    operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
+    names = operation_id + resource + effect + lane if operation_id and resource and effect else ""
+    if not (0 < len(names) <= NAME_BYTES_MAX and names.isascii() and names.isprintable()):  # Else all four pass.
+        _check_name("operation id", operation_id, OPERATION_ID_BYTES_MAX, required=True)
+        _check_name("resource", resource, NAME_BYTES_MAX, required=True)
+        _check_name("effect", effect, NAME_BYTES_MAX, required=True)
+        _check_name("lane", lane, LANE_BYTES_MAX, required=False)
+    if len(payload) > PAYLOAD_BYTES_MAX:
         raise CommandInvalid(
             f"payload of {len(command.payload)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
             next_step="store the bulk elsewhere and submit a reference to it",
         )
-    not_before_ns, deadline_ns = command[5:]
     if not_before_ns or deadline_ns:
         if not (0 <= not_before_ns < TIME_NS_MAX and 0 <= deadline_ns < TIME_NS_MAX):
             raise CommandInvalid("not_before and deadline are nanoseconds since the Unix epoch")

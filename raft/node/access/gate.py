@@ -10,7 +10,7 @@ from typing import Any
 from ...core.errors import CommandInvalid, FencepostError, NotFound, NotLeader
 from ...core.events import Role
 from ...core.options import SECOND
-from ...outbox.codec import decode_submission
+from ...outbox.codec import Command
 from ...ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
 from ...principal import (
     ANONYMOUS,
@@ -163,34 +163,26 @@ class Authorized:
         self._caller = (principal, remote.rpartition(":")[0] or remote)
 
     def submit(self, connection: Connection, requests: list[SubmitRequest]) -> None:
-        if not self._anonymous:
-            requests = self._permitted(connection, requests) if self._admits(connection, requests) else []
-        if requests:
+        if self._anonymous:
             self._service.submit(connection, requests)
+        elif self._admits(connection, requests):
+            self._service.submit(connection, requests, self._submission_check())
 
-    def _permitted(self, connection: Connection, requests: list[SubmitRequest]) -> list[SubmitRequest]:
+    def _submission_check(self) -> Callable[[Command], None]:
         """A repeated id returns a result only for the same command, and so for a resource that is permitted here."""
         audited = self._gate.audit.submissions(self._caller) if self._leads() else None
-        allowed: dict[str, bool] = {}
-        permitted, refusals = [], []
-        for request in requests:
-            try:
-                command = decode_submission(request.data)
-            except (CommandInvalid, ValueError) as error:
-                refusals.append(_refusal(request.request_id, CommandInvalid(str(error))))
-                continue
+        allowed: set[str] = set()
+
+        def authorize(command: Command) -> None:
             resource = command.resource
             if resource not in allowed:
-                allowed[resource] = self._principal.may(SUBMIT, resource)
-            if allowed[resource]:
-                permitted.append(request)
-                if audited is not None:
-                    audited[resource].append(command.operation_id)
-            else:
-                refusals.append(_refusal(request.request_id, self._denied("submit", f"{SUBMIT}:{resource}")))
-        if refusals:
-            connection.answer(refusals)
-        return permitted
+                if not self._principal.may(SUBMIT, resource):
+                    raise self._denied("submit", f"{SUBMIT}:{resource}")
+                allowed.add(resource)
+            if audited is not None:
+                audited[resource].append(command.operation_id)
+
+        return authorize
 
     def propose(self, connection: Connection, requests: list[ProposeRequest]) -> None:
         if not self._anonymous:

@@ -1,0 +1,81 @@
+"""A busy leader's dispatch and outcome entries share log writes, and batches are bounded in bytes."""
+
+import pytest
+
+from fencepost.raft.effects import queue
+from fencepost.raft.node.loop import DEFERRAL_NS
+from fencepost.raft.outbox.operation import OperationState
+from fencepost.raft.ports import Guarantee, Wait
+
+from ..node.world import ResourceSpec, World
+from .test_dispatch import executed
+
+
+def busy_leader(world):
+    leader = world.active_leader()
+    world.done(leader, "first")
+    return leader
+
+
+@pytest.mark.parametrize(
+    ("spec", "pause_s", "recorded"),
+    [
+        ({}, 0, False),
+        ({}, 1, True),
+        ({"dedupes_by_place": True}, 0, True),
+        ({"guarantee": Guarantee.KEYED}, 0, True),
+        ({"guarantee": Guarantee.NAKED}, 0, True),
+    ],
+)
+def test_only_a_busy_fenced_resource_defers_its_dispatch_and_not_for_long(spec, pause_s, recorded):
+    with World(ResourceSpec(**spec)) as world:
+        leader = busy_leader(world)
+        world.advance(pause_s)
+        leader.resource.hold_before = True
+        world.submit(leader, "a")
+        world.until(lambda: leader.resource.held)
+        index = leader.operation("a").index
+        assert leader.raft.log.last_index == index + recorded
+        world.run_for(DEFERRAL_NS)
+        assert leader.raft.log.last_index == index + 1
+
+
+@pytest.mark.parametrize("wait", [Wait.DONE, Wait.COMMITTED])
+def test_dispatch_and_outcome_share_one_write_which_waits_only_if_no_client_does(wait):
+    with World() as world:
+        leader = busy_leader(world)
+        writes = leader.raft.write_sequence
+        world.submit(leader, "a", wait=wait)
+        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        operation = leader.operation("a")
+        assert leader.raft.write_sequence == writes + 2
+        assert [row.state for row in operation.history] == ["committed", "dispatched", "succeeded"]
+        assert (operation.finished_ns - operation.submitted_ns >= DEFERRAL_NS) is (wait is Wait.COMMITTED)
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_an_effect_whose_deferred_entries_are_lost_is_applied_once(crash):
+    with World() as world:
+        old, store = busy_leader(world), world.specs[0].store
+        world.submit(old, "a", wait=Wait.COMMITTED)
+        world.until(lambda: ("ledger", "a") in store.first)
+        assert old.raft.log.last_index == old.operation("a").index
+        if crash:
+            world.crash(old.name)
+        else:
+            old.loop.step_down("test")
+        new = world.active_leader(other_than=old.name)
+        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        assert executed(world) == ["first", "a"]
+        world.check_store()
+
+
+@pytest.mark.parametrize("lane", ["", "one"])
+def test_a_batch_ends_at_its_byte_limit(lane, monkeypatch):
+    monkeypatch.setattr(queue, "BATCH_BYTES_MAX", 250)
+    with World() as world:
+        leader, batches = busy_leader(world), []
+        leader.resource.watch = lambda _, attempts: batches.append("".join(each.operation_id for each in attempts))
+        world.submit(leader, *"abcdefg", lane=lane, payload=b"1" * 100)
+        world.until(lambda: leader.operation("g").state is OperationState.SUCCEEDED)
+        assert batches == ["abc", "def", "g"]
