@@ -15,6 +15,7 @@ from threading import Thread
 from typing import NamedTuple
 
 import msgpack
+import msgspec
 
 from ..raft.core.entry import Entry
 from ..raft.core.errors import StorageError, StorageFull
@@ -40,6 +41,7 @@ from .standing import Standing
 from .tail import LogTail
 
 _log = get_logger("fencepost.storage")
+_encode = msgspec.msgpack.Encoder().encode
 
 DRAIN_BYTES = 4 << 20
 """One record takes from the queue until its body is this long. Bounds how long one sync can take,
@@ -312,7 +314,7 @@ class FileLogStore:
 
     def _collect(self, write: Persist) -> tuple[list[bytes], int, bool]:
         """Everything that is queued, as the body of one record; its last sequence; whether to end."""
-        pack, take = self._packer.pack, self._queue.get_nowait
+        pack, take = _encode, self._queue.get_nowait
         packed = pack(write)
         self._standing.take(write)
         pieces, self._collected = [packed], [write]

@@ -18,6 +18,8 @@ from .standing import Standing
 ROLL_FRACTION = 8
 """A segment that holds compacted entries ends early, once it is this part of its full size: a log whose
 entries are all in the segment in use could never be trimmed. Smaller logs keep their entries."""
+PREALLOCATE_BELOW_BYTES = 128 << 10
+"""For larger records, writing zeros first costs more than the metadata update that it saves each sync."""
 
 
 class LogTail:
@@ -45,6 +47,8 @@ class LogTail:
         self._segment_bytes = segment_bytes
         self._entropy = entropy
         self._spare = spare
+        self._mean_bytes = 0
+        """A moving average of the record size."""
         self._unlooked_bytes = 0
         """Appended since the room was last told."""
 
@@ -83,10 +87,14 @@ class LogTail:
             self.roll()
             if freed:
                 self._trim()
-        self.segment.write_ahead(self._segment_bytes)
         written, self._unlooked_bytes = self._unlooked_bytes, 0
+        self._mean_bytes += (written - self._mean_bytes) // 32
+        preallocate = self._mean_bytes < PREALLOCATE_BELOW_BYTES
+        if preallocate:
+            self.segment.write_ahead(self._segment_bytes)
         self.room.wrote(written)
-        self._spare.prepare(self.segment.end)
+        if preallocate:
+            self._spare.prepare(self.segment.end)
 
     def roll(self) -> None:
         self.segment = segment = roll(

@@ -6,6 +6,7 @@ answers are batched. Handshake bodies are maps, so that older versions can still
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from functools import reduce
 from operator import getitem
@@ -250,11 +251,11 @@ def encode_message(message: Message) -> bytes:
     return frame
 
 
-def encode_submit(requests: list[SubmitRequest]) -> bytes:
+def encode_submit(requests: Sequence[tuple[int, int, bytes]]) -> bytes:
     return encode_frame(_SUBMIT, _encode(requests))
 
 
-def encode_propose(requests: list[ProposeRequest]) -> bytes:
+def encode_propose(requests: Sequence[tuple[int, bytes]]) -> bytes:
     return encode_frame(_PROPOSE, _encode(requests))
 
 

@@ -34,7 +34,8 @@ class PeerLimits(NamedTuple):
     ping_s: float = 0.5
     missed_pings_max: int = 4
     """Intervals in a row without a byte from the peer after which the link is closed."""
-    queue_bytes_max: int = 8 * 1024 * 1024
+    queue_bytes_max: int = 24 * 1024 * 1024
+    """More than the core keeps in flight, so that a burst to a healthy follower is not dropped."""
     queue_count_max: int = 1024
     write_buffer_bytes: int = 1024 * 1024
     """Above this, messages wait in the queue."""

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ...raft.core.errors import FencepostError
-from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest
+from ...raft.ports import Answer, AnswerStatus
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..codec import Welcome, encode_propose, encode_submit
@@ -107,8 +107,8 @@ class Engine:
         if link is None or link.full:
             return
         waiting, self._waiting = self._waiting, []
-        submits: list[SubmitRequest] = []
-        proposals: list[ProposeRequest] = []
+        submits: list[tuple[int, int, bytes]] = []
+        proposals: list[tuple[int, bytes]] = []
         size = 0
         for at, request in enumerate(waiting):
             if request.future.done():
@@ -119,9 +119,9 @@ class Engine:
             request.link = link
             request.sweeps = 0
             if request.proposal:
-                proposals.append(ProposeRequest(request.request_id, request.data))
+                proposals.append((request.request_id, request.data))
             else:
-                submits.append(SubmitRequest(request.request_id, request.wait, request.data))
+                submits.append((request.request_id, request.wait, request.data))
             size += len(request.data)
             if size >= BATCH_BYTES_MAX:
                 # Split large batches, checking for backpressure between frames.

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from ...raft.core.errors import (
     Busy,
@@ -28,8 +29,7 @@ LAST_TRY_S = 0.25
 """No retry starts this close to the deadline. Capped at a fifth of the timeout."""
 
 
-@dataclass(slots=True, eq=False)
-class Request:
+class Request(Struct, eq=False):
     """A submission or a proposal."""
 
     request_id: int
