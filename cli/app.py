@@ -16,6 +16,7 @@ import time
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -64,6 +65,7 @@ class Session:
 
     def __init__(self, settings: ClientSettings) -> None:
         self.settings = settings
+        self._credentials = cache(settings.credentials)  # The token file may be a pipe.
         self.render = Renderer(
             format=settings.output, color=settings.color, time_style=settings.time, quiet=settings.quiet
         )
@@ -75,7 +77,7 @@ class Session:
         return Client(
             self.settings.endpoints,
             cluster_id=self.settings.cluster_id,
-            credentials=self.settings.credentials(),
+            credentials=self._credentials(),
             timeout_s=self.settings.timeout_s(timeout_s),
         )
 

@@ -41,7 +41,7 @@ class ClusterConfiguration:
     initial_level: int = setting(
         "initial_level",
         count(0, SUPPORTED_LEVEL),
-        "a new cluster's feature level, read at its first election; 0 for the highest, once all nodes have connected",
+        "a new cluster's feature level, read at its first election; 0 for the highest that its nodes support",
         default=0,
     )
 

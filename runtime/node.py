@@ -117,7 +117,7 @@ class ComposedNode(AssembledNode):
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
         """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
         node = self.configuration.node
-        credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of, insecure=node.insecure)
+        credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of)
         return Client([node.client], cluster_id=self.configuration.cluster.id, credentials=credentials)
 
     async def start(self) -> None:
