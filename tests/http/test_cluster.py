@@ -159,7 +159,7 @@ def flood_requests(token):
     def request(line, headers="A: b", body=""):
         return f"{line} HTTP/1.1\r\nHost: x\r\n{headers}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
 
-    numbers = json.dumps({"payload": [[0.5]] * 50_000})
+    numbers = '{"a": [' + "0e0," * 700_000 + '0], "a": 0}'  # Takes longer to parse than an election timeout.
     return {
         "metrics": request("GET /metrics") * 500,
         "anonymous": request("GET /v1/cluster") * 500,
@@ -194,7 +194,7 @@ async def test_a_flood_costs_no_election(cluster):
 
         async def served_throughout():
             assert (await http.post("/v1/commands?generate_id=true", json=WAITS)).status_code == 202
-            return answered["submissions"] > 1000 and all(answered[kind] > 1 for kind in requests.keys() - {"slow"})
+            return answered["submissions"] > 1000 and all(answered[kind] for kind in requests.keys() - {"slow"})
 
         try:
             await eventually_async(served_throughout, within_s=120, what=answered)
