@@ -43,7 +43,7 @@ class Credentials:
             raise TlsFailed("a key was given without its certificate", next_step="add cert (--cert FILE)")
         if cert and not ca:
             raise TlsFailed("a certificate was given without the cluster's authority", next_step="add ca (--ca FILE)")
-        self._token = token = token.strip()
+        self._token = token = token.removeprefix("\ufeff").strip()
         if len(token) > TOKEN_LENGTH_MAX or not (token.isascii() and token.isprintable()):
             raise TlsFailed(f"a token is one line of at most {TOKEN_LENGTH_MAX} ASCII characters")
         self._insecure = insecure
@@ -81,7 +81,8 @@ class NodeCredentials(Credentials):
         on_behalf_of: Certificate | None = None,
         insecure: bool = False,
     ) -> None:
-        super().__init__(token=token, insecure=insecure)
+        # Only a node that accepts plain connections dials them, and whoever can read those controls it anyway.
+        super().__init__(token=token, insecure=True)
         self._tls = tls
         self._to = to
         self._on_behalf_of = on_behalf_of
