@@ -94,7 +94,7 @@ def parse_roles(roles: Iterable[str]) -> tuple[str, ...]:
 
 def parse_serial(serial: str) -> str:
     """A serial number as OpenSSL prints it. Raises :class:`CommandInvalid`."""
-    digits = serial.replace(":", "").lower()
+    digits = serial.replace(":", "").lower().removeprefix("serial=").removeprefix("0x")
     if not re.fullmatch(r"[0-9a-f]{1,64}", digits):
         raise CommandInvalid("a serial number is hexadecimal", next_step="fencepost cert show FILE")
     digits = f"{int(digits, 16):X}"

@@ -18,7 +18,7 @@ from typing import Any
 
 from ..raft.core.errors import ConfigurationError, TlsFailed
 from ..raft.fsync import fsync
-from ..raft.principal import PEER
+from ..raft.principal import PEER, parse_serial
 from ..transport.address import format_address, is_loopback, is_wildcard
 from ..transport.tls.certificate import role_uri, roles_in
 
@@ -93,11 +93,18 @@ class Authority:
         builder = (
             _builder(_subject(name), key, min(now + timedelta(days), last), authority=False)
             .issuer_name(self._certificate.subject)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+            .add_extension(self._key_identifier(), critical=False)
             .add_extension(x509.SubjectAlternativeName(dict.fromkeys(names)), critical=False)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         )
         return self._files(name, key, builder.sign(self._key, hashes.SHA256()))
+
+    def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
+        """Must equal the authority's own, which other tools derive differently."""
+        with suppress(x509.ExtensionNotFound):
+            own = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+            return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
 
     def _files(self, name: str, key: _Key, *certificates: x509.Certificate) -> dict[Path, str]:
         private = key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
@@ -164,12 +171,11 @@ def _describe(certificate: x509.Certificate) -> dict[str, Any]:
     names: list[x509.GeneralName] = []
     with suppress(x509.ExtensionNotFound):
         names += certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    serial = f"{certificate.serial_number:X}"
     return {
         "name": common_name(certificate.subject),
         "roles": list(roles_in(each.value for each in names if isinstance(each, x509.UniformResourceIdentifier))),
         "hosts": [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)],
-        "serial": "0" * (len(serial) % 2) + serial,
+        "serial": parse_serial(f"{abs(certificate.serial_number):X}"),
         "issuer": common_name(certificate.issuer),
         "expires_s": int(certificate.not_valid_after_utc.timestamp()),
     }

@@ -3,13 +3,14 @@
 import asyncio
 import random
 from contextlib import suppress
+from operator import itemgetter
 
 import msgpack
 import pytest
 from msgspec import structs
 
 from fencepost.raft.core.errors import FrameInvalid
-from fencepost.transport.codec import FrameType, decode_body
+from fencepost.transport.codec import FrameType, decode_body, encode_hello
 from fencepost.transport.framing import HEADER_BYTES, FrameDecoder, encode_frame
 from fencepost.transport.handshake import hello_of_client, hello_to_peer
 from fencepost.transport.tls.contexts import Files
@@ -112,19 +113,20 @@ async def test_handshakes_end_cleanly_and_tls_admits_no_stranger(tmp_path, seed,
     admitted = encrypted = 0
     await peers.start()
     async with node:
-        for _ in range(rounds):
-            port, hello = rng.choice(targets)
+        for number in range(rounds):
+            choose = rng.choice if number > 1 else itemgetter(0)  # Each port gets an undamaged hello first.
+            port, hello = targets[number % 2]
             port._handshakes = HandshakeQueue(cpu_s=lambda: 0)
             server = Socket(port._protocol())
             (connection,) = port.connections
-            data = rng.choice([odd_frame(rng), mutated(rng, tls_hello), *[odd_hello(rng, hello)] * 3])
-            if secure and rng.random() < 0.5:
+            data = choose([encode_hello(hello), odd_frame(rng), mutated(rng, tls_hello), *[odd_hello(rng, hello)] * 3])
+            if secure and choose([True, False]):
                 client = Socket(ClientLayer(asyncio.Protocol(), anonymous, "localhost"))
                 await server.receive(rng, client.take())
                 reply = server.take()
-                await client.receive(rng, rng.choice([reply, reply, mutated(rng, reply)]))
+                await client.receive(rng, choose([reply, reply, mutated(rng, reply)]))
                 client.protocol.write(data)
-                data = rng.choice([client.sent, client.sent, mutated(rng, client.sent)])
+                data = choose([client.sent, client.sent, mutated(rng, client.sent)])
             await server.receive(rng, data)
             admitted, encrypted = admitted + connection.known, encrypted + connection.encrypted
             server.close()

@@ -55,8 +55,8 @@ class Files(NamedTuple):
         context.minimum_version = VERSIONS[min_version]
         context.hostname_checks_common_name = False
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
-        # Every implementation has this group. Given the choice, a stranger could pick ffdhe8192 and stall the loop.
-        context.set_ecdh_curve("prime256v1")
+        # Trust an intermediate without its root, which may sign for others too.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if server:
             context.verify_mode = ssl.CERT_OPTIONAL  # A client may have a token instead.
             context.num_tickets = 0  # A resumed session would skip verification.

@@ -13,8 +13,9 @@ from weakref import WeakSet
 from ...raft.core.errors import TlsFailed, TransportError
 from ...raft.logs import get_logger
 from ...raft.principal import PEER, Certificate
-from .certificate import certificate_of
+from .certificate import certificate_of, role_uri
 from .contexts import Files, authorities_in, explain
+from .key_exchange import FALLBACK_CURVE, leads_to_a_curve
 from .layer import ClientLayer, TlsLayer
 
 RELOAD_S = 1.0
@@ -25,6 +26,7 @@ _LOG = get_logger("fencepost.transport")
 
 class _Loaded(NamedTuple):
     server: ssl.SSLContext
+    single_curve_server: ssl.SSLContext
     client: ssl.SSLContext
     certificate: Certificate
     authorities: list[Certificate]
@@ -57,9 +59,8 @@ class NodeTls:
         self._warned_s = 0.0
         self._watcher: asyncio.Task[None] | None = None
 
-    @property
-    def server_context(self) -> ssl.SSLContext:
-        return self._loaded.server
+    def server_context(self, hello: bytes | bytearray) -> ssl.SSLContext:
+        return self._loaded.server if leads_to_a_curve(hello) else self._loaded.single_curve_server
 
     def layer(self, inner: asyncio.Protocol, node_id: str) -> ClientLayer:
         """Nodes know each other by id, whatever their addresses."""
@@ -79,11 +80,14 @@ class NodeTls:
         if certificate is None:
             raise TlsFailed("a peer must present a certificate", next_step=next_step)
         if PEER not in certificate.roles:
-            raise TlsFailed(f"the certificate of {certificate.name!r} lacks the role peer", next_step=next_step)
+            raise TlsFailed(
+                f"the certificate of {certificate.name!r} lacks the role peer",
+                next_step=f"add the alternative name URI:{role_uri(PEER)}, or:  {next_step}",
+            )
         if node_id and certificate.name != node_id:
             raise TlsFailed(
                 f"the certificate belongs to node {certificate.name!r}, not to {node_id[:64]!r}",
-                next_step="check tls.cert, node.id and the peer addresses",
+                next_step="its common name must be the node id; check tls.cert, node.id and the peer addresses",
             )
         if self.revoked(certificate):
             raise TlsFailed(
@@ -93,7 +97,8 @@ class NodeTls:
     def _load(self) -> _Loaded:
         files = self._files
         assert files.cert is not None
-        server = files.context(server=True, min_version=self._min_version)
+        server, single_curve = (files.context(server=True, min_version=self._min_version) for _ in range(2))
+        single_curve.set_ecdh_curve(FALLBACK_CURVE)
         client = files.context(server=False, min_version=self._min_version)
         client.check_hostname = False
         try:
@@ -102,7 +107,7 @@ class NodeTls:
             raise explain(error, f"the certificate {files.cert}") from error
         self.check_node(certificate, self._node_id)
         authorities = [*map(certificate_of, server.get_ca_certs()), *map(certificate_of, authorities_in(files.cert))]
-        return _Loaded(server, client, certificate, list(dict.fromkeys(authorities)))
+        return _Loaded(server, single_curve, client, certificate, list(dict.fromkeys(authorities)))
 
     def start(self) -> None:
         self._watcher = asyncio.create_task(self._watch(), name="fencepost-certificates")

@@ -1,0 +1,81 @@
+"""Certificates and TLS clients of the openssl program."""
+
+import asyncio
+import shutil
+import subprocess
+
+import pytest
+
+from fencepost import Credentials, TlsFailed
+from fencepost.raft.principal import parse_serial
+from fencepost.runtime.authority import Authority, replace_files
+from fencepost.transport.tls.contexts import Files
+from fencepost.transport.tls.key_exchange import leads_to_a_curve
+from fencepost.transport.tls.node import NodeTls
+
+from .certificates import Pki, client_hello
+from .test_tls import TlsNode
+
+pytestmark = [pytest.mark.endure, pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")]
+
+P384 = "-newkey ec -pkeyopt ec_paramgen_curve:P-384"
+AUTHORITY = f"{P384} -addext basicConstraints=CA:TRUE -addext subjectKeyIdentifier=0102"
+NODE = "-addext subjectAltName=URI:fencepost:role:peer,IP:127.0.0.1"
+
+
+def openssl(line):
+    ran = subprocess.run(["openssl", *line.split()], input="", capture_output=True, text=True, check=False)
+    return ran.stdout + ran.stderr
+
+
+@pytest.fixture
+def issue(tmp_path, monkeypatch):
+    """Issues certificates with their chains, by default from ``ca``, an intermediate under ``root``."""
+    monkeypatch.chdir(tmp_path)
+
+    def issue(name, options, by="ca"):
+        signer = f"-CA {by}.crt -CAkey {by}.key" if by else ""
+        said = openssl(f"req -x509 -config /dev/null -nodes -subj /CN={name} -keyout {name}.key {signer} {options}")
+        assert "BEGIN CERTIFICATE" in said, said
+        chain = (tmp_path / "ca.crt").read_text() if by == "ca" else ""
+        (tmp_path / f"{name}.crt").write_text(said + chain, newline="\r\n")
+        return Files("ca.crt", f"{name}.crt", f"{name}.key")
+
+    issue("root", AUTHORITY, by="")
+    issue("ca", AUTHORITY + "03", by="root")
+    return issue
+
+
+@pytest.mark.parametrize("key", [P384, "-newkey ed25519", "-newkey rsa:2048"])
+async def test_chains_verify_against_their_root_with_any_key_and_serial_number(issue, key):
+    files = issue("n1", f"{key} {NODE} -set_serial -10")._replace(ca="root.crt")
+    async with TlsNode(NodeTls("n1", files)) as node:
+        await node.ask(Credentials(**files._asdict()))
+    assert node.seen[0][0].serial == parse_serial("0xa")
+
+
+async def test_an_intermediate_is_trusted_without_the_rest_of_its_root_and_can_sign(issue, tmp_path):
+    outsider = issue("outsider", f"{P384} {NODE}", by="root")
+    replace_files(Authority.open(tmp_path).issue("shop", ["read"]))
+    async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"))) as node:
+        await node.ask(Credentials(ca="ca.crt", cert="shop.crt", key="shop.key"))
+        with pytest.raises(TlsFailed, match="rejected our certificate"):
+            await node.ask(Credentials(**outsider._asdict()))
+
+
+async def test_clients_choose_any_curve_but_no_finite_field(issue):
+    expected = {
+        "-groups X25519": "Key: X25519",
+        "-groups P-384:ffdhe8192": "Key: ECDH, secp384r1",
+        "-groups P-384 -tls1_2": "Key: ECDH, secp384r1",
+        "-groups ffdhe2048:P-256": "Key: ECDH, prime256v1",
+        "-groups ffdhe2048": "handshake failure",
+    }
+    async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"), min_version="1.2")) as node:
+        for options, result in expected.items():
+            assert result in await asyncio.to_thread(openssl, f"s_client -brief -connect {node.address} {options}")
+
+
+def test_an_incomplete_hello_gets_the_fallback_curve(tmp_path):
+    hello = client_hello(Pki(tmp_path).ca)
+    assert [end for end in range(len(hello) + 1) if leads_to_a_curve(hello[:end])] == [len(hello)]
