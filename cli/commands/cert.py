@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterable
 from pathlib import Path
@@ -15,7 +16,7 @@ from ...runtime.cluster_files import TLS_FOLDER, write_new
 from ..app import PATH, Session, UsageProblem, subcommand
 from ..output import Column, Columns
 
-_folder = click.option(
+folder_option = click.option(
     "--dir", "folder", metavar="DIR", type=PATH, help="The authority's directory. Default: that of --ca, or tls."
 )
 _days = click.option(
@@ -40,7 +41,7 @@ _hosts = click.option(
 )
 @_hosts
 @_days
-@_folder
+@folder_option
 def issue(
     session: Session, name: str, roles: tuple[str, ...], hosts: tuple[str, ...], days: int | None, folder: Path | None
 ) -> None:
@@ -75,7 +76,7 @@ def issue(
 @_hosts
 @_days
 @click.option("--finish", is_flag=True, help="With ca: only remove the old authorities from ca.crt.")
-@_folder
+@folder_option
 def renew(
     session: Session,
     names: tuple[str, ...],
@@ -120,11 +121,16 @@ def renew(
     help="Show certificates, by default all in the authority's directory.",
 )
 @click.argument("names", metavar="[NAME|FILE]...", nargs=-1)
-@_folder
+@folder_option
 def show(session: Session, names: tuple[str, ...], folder: Path | None) -> None:
     folder = folder or _default_folder(session)
-    paths = [named if (named := folder / f"{name}.crt").is_file() else Path(name) for name in names]
+    paths = [find_certificate(session, folder, name) for name in names]
     _show(session, paths or sorted(folder.glob("*.crt")) or [folder / "ca.crt"])
+
+
+def find_certificate(session: Session, folder: Path | None, name_or_file: str) -> Path:
+    named = (folder or _default_folder(session)) / f"{name_or_file}.crt"
+    return named if os.path.isfile(named) else Path(name_or_file)
 
 
 def _default_folder(session: Session) -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import secrets
 from pathlib import Path
 
@@ -12,7 +13,11 @@ from ...raft.core.errors import CommandInvalid
 from ...raft.principal import make_token, parse_roles, parse_serial, token_hash
 from ..app import Session, subcommand
 from ..output import Column
+from .cert import find_certificate, folder_option
 from .upgrade import ask_upgraded_leader
+
+_SERIAL = r"(?i)(0x|serial=)[0-9a-f:]+|[0-9a-f:]{12,}"
+"""A name such as db1 is hexadecimal too, and revoking that number would falsely report success."""
 
 
 @subcommand(
@@ -71,21 +76,25 @@ def revoke(session: Session, name: str) -> None:
     help="Revoke a certificate on every node, and close its connections. This cannot be undone. Tokens that it "
     "created, and other certificates of the same name, stay valid.",
 )
-@click.argument("certificate", metavar="FILE|SERIAL")
-def revoke_certificate(session: Session, certificate: str) -> None:
-    if os.path.isfile(certificate):
+@click.argument("certificate", metavar="NAME|FILE|SERIAL")
+@folder_option
+def revoke_certificate(session: Session, certificate: str, folder: Path | None) -> None:
+    if os.path.isfile(path := find_certificate(session, folder, certificate)):
         from ...runtime.authority import describe  # Needs an extra, which a serial number does not.
 
-        described = describe(Path(certificate))
+        described = describe(path)
         if not described["roles"]:
             raise CommandInvalid(
                 f"{certificate} is not a node's or client's certificate",
                 next_step="to replace an authority:  fencepost cert renew ca",
             )
-        certificate = described["serial"]
-    try:
+        serial = described["serial"]
+    elif re.fullmatch(_SERIAL, certificate):
         serial = parse_serial(certificate)
-    except CommandInvalid as error:
-        raise CommandInvalid("give a certificate's file or serial number", next_step=error.next_step) from None
+    else:
+        raise CommandInvalid(
+            "no such certificate file; give a name, a file or a serial number, and begin a short number with 0x",
+            next_step="fencepost cert show",
+        )
     body = ask_upgraded_leader(session, "cert.revoke", serial=serial)
     session.render.show_text("CertificateRevocation", body, [f"revoked certificate {serial}"])

@@ -53,6 +53,8 @@ def test_mistakes_are_named_and_write_nothing():
         "cert issue n2 --role peer --host 0.0.0.0": "not a host name",
         "cert issue shop --role read --dir nowhere": "cert issue ca",
         "cert renew admin nobody": "cannot read",
+        "cert revoke db1": "no such certificate file",
+        "cert revoke ca": "not a node's or client's",
         "cert renew ca n1": "alone",
         "cert show tls/ca.key": "no PEM certificate",
         "status --token-file fpt_secret": "cannot read the token file (flag --token-file)",
@@ -83,3 +85,9 @@ def test_an_identity_comes_from_one_source_and_paths_start_at_their_file(tmp_pat
     assert resolve({"context": f"{tmp_path}/fencepost.toml"}, {}).key == tmp_path / "tls/admin.key"
     Path("other.toml").write_text("[client]\n")
     assert resolve({"context": "other.toml"}, {}).cert == ""
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_token_file_may_come_from_windows(encoding):
+    Path("token").write_bytes("secret\r\n".encode(encoding))
+    assert resolve({"token_file": "token"}, {}).credentials()._token == "secret"
