@@ -92,6 +92,12 @@ def test_a_submitter_reaches_only_its_resources(world):
     assert "ledger" not in str(probe)
 
 
+def test_the_log_is_served_without_token_hashes(world):
+    token = create(world, "shop", "read")
+    served = str(Caller(world, world.leader(), token=token).call("log.entries"))
+    assert ("token.create" in served, token_hash(token) in served) == (True, False)
+
+
 def test_scopes_are_granted_by_pattern(world):
     holder = Caller(world, world.leader(), "scope:jobs/*")
     own, other = [1, "jobs/a", 5000, "h", False], [2, "billing", 5000, "h", False]

@@ -6,8 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ...core.entry import Entry
+from msgspec import structs
+
+from ...core.entry import Entry, EntryKind
 from ...core.errors import CommandInvalid, NotFound
+from ..apply.cluster import CreateToken, decode_change, encode_change
 from ..loop import RaftLoop
 from ..runner import BlockingRunner
 from .calls import AdminCall, Reply, contained, request_failure
@@ -55,12 +58,18 @@ class LogCalls:
         self, reply: Reply, first: int, committed: int, entries: list[Entry] | None, error: BaseException | None
     ) -> None:
         if error is None:
-            rows = [list(entry) for entry in entries or ()]
+            rows = [list(_redacted(entry)) for entry in entries or ()]
             reply({"entries": rows, "first_index": first, "commit_index": committed}, None)
         elif isinstance(error, NotFound):
             reply(None, NotFound(error.message, next_step="the entries have just been compacted; try again"))
         else:
             reply(None, request_failure("reading the log", error, "log could not be read"))
+
+
+def _redacted(entry: Entry) -> Entry:
+    if entry.kind == EntryKind.CLUSTER and isinstance(change := decode_change(entry), CreateToken):
+        return entry._replace(data=encode_change(structs.replace(change, sha256="")))
+    return entry
 
 
 def _fitting(entries: list[Entry]) -> list[Entry]:
