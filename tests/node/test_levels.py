@@ -64,15 +64,33 @@ def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make)
         assert levels(world) == {node.directory.level for node in world.up()} == {2}
 
 
-def test_without_the_setting_a_new_cluster_rises_when_its_last_node_appears(initial_level):
+@pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
+def test_without_the_setting_a_new_cluster_rises_even_after_restarts(initial_level, cause):
     initial_level(0)
     with without_n3() as world:
-        error = world.error(world.leader(), "cert.revoke", serial="1")
-        assert error.code == "LEVEL_TOO_LOW"
-        assert "n3 is not connected" in error.message
-        assert "fencepost cluster upgrade" in error.next_step
-        world.start("n3")
+        world.active_leader()
+        for name in world.voters:
+            world.crash(name)
+            world.start(name)
+        leader = world.active_leader()
+        assert levels(world) == {1}
+        if cause == "a feature needs it":
+            assert world.error(leader, "cert.revoke", serial="1").code == "NOT_LEADER"  # Clients retry.
+        else:
+            world.start("n3")
         assert levels(world) == {2}
+
+
+def test_the_level_and_the_membership_never_change_together(initial_level):
+    initial_level(1)
+    calls = [("cluster.upgrade", {}), ("member.add", {"node": "n4", "address": "n4:1"})]
+    for (first, second), reason in ((calls, "being raised"), (calls[::-1], "a membership change is in progress")):
+        with World() as world:
+            leader = world.active_leader()
+            for node in world.up():
+                node.stall_log()
+            assert world.error(leader, first[0], **first[1], timeout_s=0.01).code == "OUTCOME_UNKNOWN"
+            assert reason in world.error(leader, second[0], **second[1]).message
 
 
 def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, announced):
@@ -83,6 +101,8 @@ def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, a
         world.start("n3")
         assert levels(world) == {1}
         assert "n3 supports only level 1" in world.error(leader, "cluster.upgrade").message
+        error = world.error(leader, "cert.revoke", serial="1")
+        assert (error.code, "fencepost cluster upgrade" in error.next_step) == ("LEVEL_TOO_LOW", True)
         world.crash("n3")
         del announced["n3"]
         world.start("n3")

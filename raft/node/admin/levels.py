@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from ...core.entry import Entry, EntryKind, Snapshot
 from ...core.errors import LeadershipLost, NotLeader, OutcomeUnknown
 from ...core.events import Refused
 from ...core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
 from ...logs import get_logger
-from ..apply.cluster import level_entry
+from ..apply.cluster import RaiseLevel, encode_change, level_entry
 from ..loop import RaftLoop
 from ..observers import LoopObserver
 from ..waiters.proposals import ProposalSink
@@ -19,12 +21,16 @@ from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, ti
 _LOG = get_logger("fencepost.node")
 
 
+class _Undecided(RaiseLevel, frozen=True):
+    absent: tuple[str, ...] = ()
+
+
 class FeatureLevels(LoopObserver):
     """A new cluster's level is carried by the no-op at index 1, so it uses no index and precedes every request.
 
-    That level is ``initial_level``. If it is 0, a cluster is taken to be new once every initial voter has been seen
-    running this version on a directory that it has just created. If one of them appears only after the first election,
-    the level is raised then.
+    That level is ``initial_level``, or if that is 0, the highest that all voters support. If some have not appeared
+    yet, the no-op names them and level 1. The level then rises when they appear, or when a feature needs it. If one
+    runs an older version, or may have run one, only an operator raises it.
     """
 
     def __init__(
@@ -43,7 +49,10 @@ class FeatureLevels(LoopObserver):
         self._cluster = loop.applier.cluster
         self.known = known
         self._initial_level = initial_level
-        self._may_be_new = created and not initial_level
+        self._created = created
+        self._absent: tuple[str, ...] = ()
+        """The voters that missed the first election, while the level may still rise by itself."""
+        self._needed = False
         self._record = record
         self._links = links
         self._leader_address = leader_address
@@ -62,7 +71,8 @@ class FeatureLevels(LoopObserver):
             return
         loop = self._loop
         require_leader(loop, self._leader_address)
-        if loop.applier.last_applied < loop.raft.term_start_index or self._is_new():
+        if loop.applier.last_applied < loop.raft.term_start_index or self._absent:
+            self._needed = True
             raise NotLeader("this node was elected, but is not ready to lead yet")
         lacking = "".join(f"; {each}" for each in self._obstacles())
         raise LevelTooLow(
@@ -85,7 +95,7 @@ class FeatureLevels(LoopObserver):
         if self.level < SUPPORTED_LEVEL and (obstacles := self._obstacles()):
             raise UpgradeRefused(
                 f"cannot raise the feature level to {SUPPORTED_LEVEL}: {'; '.join(obstacles)}",
-                next_step=f"start each with fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]} or later, or remove it",
+                next_step=f"retry once every member is up and runs {FIRST_VERSIONS[SUPPORTED_LEVEL]} or later",
             )
         if self.level == SUPPORTED_LEVEL or parameters.get("dry_run"):
             reply(body, None)
@@ -94,7 +104,7 @@ class FeatureLevels(LoopObserver):
 
     def _obstacles(self) -> list[str]:
         """A disconnected member counts, because it may have been downgraded since its last handshake."""
-        links, found = self._links(), []
+        links, found = self._links(), ["a membership change is in progress"] if self._members_changing() else []
         for member in self._others():
             peer = self.known.peers.get(member)
             if peer is None or not links.get(member, {}).get("connected"):
@@ -104,44 +114,53 @@ class FeatureLevels(LoopObserver):
         return found
 
     def _others(self) -> list[str]:
-        """Includes members whose removal is not committed yet."""
         raft = self._loop.raft
-        committed = raft.configuration_at(raft.commit_index)[1]
-        return sorted({*raft.configuration.members, *committed.members} - {raft.node_id})
+        return sorted({*raft.configuration.members} - {raft.node_id})
 
-    def _is_new(self) -> bool:
-        if not self._may_be_new:
-            return False
-        peers = [self.known.peers.get(member) for member in self._others()]
-        used = any(peer and (peer.boot != 1 or peer.supported < SUPPORTED_LEVEL) for peer in peers)
-        self._may_be_new = not used and not self._loop.raft.configuration_index
-        return self._may_be_new and all(peers)
+    def _members_changing(self) -> bool:
+        raft = self._loop.raft
+        return raft.configuration_index > raft.commit_index or raft.configuration.is_joint
+
+    def _unmet(self) -> tuple[str, ...]:
+        return tuple(member for member in self._others() if member not in self.known.peers)
+
+    def _has_restarted(self, node: str) -> bool:
+        if node == self._loop.raft.node_id:
+            return not self._created
+        return node in self.known.peers and self.known.peers[node].boot > 1
+
+    def _common_level(self) -> int:
+        return min([SUPPORTED_LEVEL, *(peer.supported for peer in self.known.peers.values())])
 
     def _first_entry_data(self) -> bytes:
-        peers = [self.known.peers.get(member) for member in self._others()]
-        wanted = self._initial_level or (SUPPORTED_LEVEL if all(peers) else 1)
-        level = min([wanted, *(peer.supported for peer in peers if peer)])
+        level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
+        if level > 1 and not self._initial_level and (absent := self._unmet()):
+            return encode_change(_Undecided(1, FIRST_VERSIONS[1], absent))
         return level_entry(level) if level > 1 else b""
 
     def _follow(self) -> None:
         if self.level > self.known.level:
             self._record(self.level)
             self.known.level = self.level
-            self._may_be_new = False
+            self._absent = ()
             _LOG.info("feature level raised", feature_level=self.level, index=self._cluster.state.level_index)
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if entries and (first := entries[0]).index == 1 and first.kind == EntryKind.NO_OP and first.data:
+            self._absent = msgspec.json.decode(first.data, type=_Undecided).absent
         self._follow()
 
     def restored(self, snapshot: Snapshot) -> None:
         self._follow()
 
     def before_turn_ends(self, now: int) -> None:
-        if not self._may_be_new:
+        if self._absent and (self._common_level() <= self.level or any(map(self._has_restarted, self._absent))):
+            self._absent = ()
+        if not self._absent or self._members_changing():
             return
         loop, term = self._loop, self._loop.raft.current_term
         ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
-        if ready and self._raised_in_term != term and self._is_new():
+        if ready and self._raised_in_term != term and (self._needed or not self._unmet()):
             self._raised_in_term = term
             self.propose(level_entry(SUPPORTED_LEVEL), {}, self._raise_ended, bool)
 

@@ -12,9 +12,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...core.configuration import Change, ChangeKind, Configuration, ConfigurationInvalid, change_simply
+from ...core.entry import EntryKind
 from ...core.errors import Busy, ChangeRefused, CommandInvalid, FencepostError, LeadershipLost, NotCaughtUp, NotLeader
 from ...core.events import Refused
 from ...core.level import KnownLevels, LevelUnsupported
+from ..apply.cluster import RaiseLevel, decode_change
 from ..loop import RaftLoop
 from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
 
@@ -95,8 +97,17 @@ class MemberCalls:
             raise _refused(f"{node} is not a member of this cluster")
         self._begin(parameters, reply, [Change(ChangeKind.REMOVE, node)])
 
+    def _level_is_rising(self) -> bool:
+        """Until the new level is applied, a node that is too old for it would be admitted."""
+        log = self.loop.raft.log
+        start = max(self.loop.applier.last_applied + 1, log.window_start)
+        pending = log.slice(start, log.last_index) if start <= log.last_index else ()
+        return any(each.kind == EntryKind.CLUSTER and isinstance(decode_change(each), RaiseLevel) for each in pending)
+
     def _begin(self, parameters: dict[str, Any], reply: Reply, steps: list[Change]) -> None:
         require_leader(self.loop, self.leader_address)
+        if self._level_is_rising():
+            raise NotLeader("the feature level is being raised", next_step="retry")
         timeout_s = timeout_of(parameters)
         planned = self.loop.raft.configuration
         if not planned.is_joint:
