@@ -199,7 +199,11 @@ def is_ready(resource: Mapping[str, Any]) -> bool:
 def _leader_line(body: Mapping[str, Any]) -> str:
     leader = body["leader"]
     if leader is None:
-        return "no leader"
+        return (
+            "no leader"
+            if any(row["reachable"] for row in body["nodes"])
+            else "no leader known: no node gave its status"
+        )
     named = f"{leader['agree']} of {leader['voters']} voters"
     if leader["confirmed"]:
         return f"leader {leader['node']} in term {leader['term']}, confirmed; named by {named}"
