@@ -53,7 +53,7 @@ class NodeSection:
     peer: str = setting("peer", ADDRESS, "host:port on which the other nodes reach this one")
     client: str = setting("client", ADDRESS, "host:port on which clients reach this node")
     http: str = setting(
-        "http", ADDRESS, "host:port for /livez, /readyz, /leader and /metrics; disabled if unset", default=""
+        "http", ADDRESS, "host:port for the HTTP API, status page, probes and metrics; disabled if unset", default=""
     )
     insecure: bool = setting("insecure", BOOL, "accept plain connections beyond loopback as safe", default=False)
     log_level: str = setting(
