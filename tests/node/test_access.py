@@ -50,7 +50,6 @@ def world():
 def create(world, name, *roles, entropy=b"s" * 32):
     token = make_token(name, entropy)
     world.reply(world.leader(), "token.create", name=name, sha256=token_hash(token), roles=roles)
-    world.settle_log()
     return token
 
 
@@ -90,6 +89,13 @@ def test_a_submitter_reaches_only_its_resources(world):
     probe = shop.call("status", probe=True)
     assert probe["leader"] == leader.name
     assert "ledger" not in str(probe)
+
+
+def test_a_new_token_works_at_once_on_every_running_node(world):
+    for name in ("all-up", "one-down"):
+        token = create(world, name, "read")
+        assert {node.gate.authenticate(None, token).name for node in world.up()} == {name}
+        world.crash(follower(world).name)
 
 
 def test_the_log_is_served_without_token_hashes(world):

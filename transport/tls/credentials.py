@@ -73,13 +73,7 @@ class NodeCredentials(Credentials):
     """For a node that dials node ``to``, or any node: as itself, or with the token or certificate of a caller."""
 
     def __init__(
-        self,
-        tls: NodeTls | None,
-        to: str = "",
-        *,
-        token: str = "",
-        on_behalf_of: Certificate | None = None,
-        insecure: bool = False,
+        self, tls: NodeTls | None, to: str = "", *, token: str = "", on_behalf_of: Certificate | None = None
     ) -> None:
         # Only a node that accepts plain connections dials them, and whoever can read those controls it anyway.
         super().__init__(token=token, insecure=True)

@@ -51,7 +51,8 @@ class CredentialCalls:
 
         self._levels.require("a token")
         change = CreateToken(name, sha256, roles, str(parameters.get("created_by", "")))
-        self._levels.propose(encode_change(change), parameters, reply, answer)
+        # The token's first use may be on a follower.
+        self._levels.propose(encode_change(change), parameters, self._levels.after_followers(reply), answer)
 
     def _revoke(self, parameters: dict[str, Any], reply: Reply) -> None:
         name = _name(parameters)

@@ -89,6 +89,20 @@ class FeatureLevels(LoopObserver):
         sink = call.contained_sink(_Sink(call, answer, self._leader_address))
         self._loop.propose_internal(EntryKind.CLUSTER, (data,), sink, (None,))
 
+    def after_followers(self, reply: Reply) -> Reply:
+        """Delays a successful reply until every follower has heard of the commit, for at most three heartbeats."""
+        loop, raft = self._loop, self._loop.raft
+        heartbeat = raft.options.heartbeat_interval
+
+        def check(body: Any, index: int, since: int) -> None:
+            behind = any(each.match_index < index or each.contact_at <= since for each in raft.progress.values())
+            if behind and loop.now() < since + 3 * heartbeat:
+                loop.event_loop.call_later(heartbeat / 4e9, check, body, index, since)
+            else:
+                reply(body, None)
+
+        return lambda body, error: reply(body, error) if error else check(body, raft.commit_index, loop.now())
+
     def _upgrade(self, parameters: dict[str, Any], reply: Reply) -> None:
         require_leader(self._loop, self._leader_address)
         body = {"previous_level": self.level, "feature_level": SUPPORTED_LEVEL}
