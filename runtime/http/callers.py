@@ -49,8 +49,8 @@ class Callers:
     def _token(self, header: bytes) -> str:
         scheme, _, token = header.decode("latin-1").partition(" ")
         token = token.strip() if scheme.lower() == "bearer" else ""
-        if self._trust_all and not token.startswith(TOKEN_PREFIX):
-            return ""  # It is the application's own credential.
+        if (self._trust_all and not token.startswith(TOKEN_PREFIX)) or (self._insecure and scheme.lower() == "basic"):
+            return ""  # It is the credential of the host application, or of a reverse proxy.
         if not token:
             raise Unauthenticated("the Authorization header must be: Bearer TOKEN")
         return token

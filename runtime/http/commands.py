@@ -246,7 +246,7 @@ async def submit_batch(call: Call) -> StreamingResponse:
     Each line has its own `id`, or gets KEY-LINE from the Idempotency-Key. The response has one line for each, in order.
     A batch is not atomic. It is safe to send again.
     """
-    data = call.data.removeprefix(b"\xef\xbb\xbf").rstrip()
+    data = call.data.rstrip()
     if not data:
         raise CommandInvalid("the batch is empty")
     if data.count(b"\n") >= BATCH_LINES_MAX:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -144,9 +145,9 @@ async def read_body(operation: Operation, headers: dict[bytes, bytes], receive: 
     # A browser sends these types to another origin only after a preflight, which is never granted.
     given = headers.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
     if (size or given) and given not in _MEDIA_TYPES[operation.media_type]:
-        hint = "send JSON lines to /v1/batch" if given in _MEDIA_TYPES[LINES] else ""
+        hint = "send JSON lines to /v1/batch" if given in _MEDIA_TYPES[LINES] else "set that header"
         raise Refusal(415, "USAGE", f"the Content-Type must be {operation.media_type}", hint)
-    return b"".join(parts)
+    return b"".join(parts).removeprefix(BOM_UTF8)
 
 
 def decode(data: bytes, model: type[T]) -> T:

@@ -1,12 +1,14 @@
 """What nodes report about plain connections and certificates, and tokens on a plain cluster."""
 
+import json
+
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from fencepost.runtime.authority import describe
 
 from ..cluster.test_tls import command
-from .world import HttpCluster, single_node, submit
+from .world import CREDIT, JSON, HttpCluster, single_node, submit
 
 
 async def test_the_expiry_of_certificates_is_a_metric(tmp_path):
@@ -17,6 +19,14 @@ async def test_the_expiry_of_certificates_is_a_metric(tmp_path):
         "node": describe(tmp_path / "tls/n1.crt")["expires_s"],
         "authority": describe(tmp_path / "tls/ca.crt")["expires_s"],
     }
+
+
+async def test_a_proxys_password_and_a_byte_order_mark_are_ignored(tmp_path):
+    async with single_node(tmp_path, node_keys="insecure = true") as http:
+        http.auth, body = ("ann", "password"), json.dumps(CREDIT | {"id": "a"}).encode("utf-8-sig")
+        for origin, status in ((http.cluster.url("n1"), 200), ("http://other.invalid", 403)):
+            response = await http.post("v1/commands?wait=done", content=body, headers=JSON | {"Origin": origin})
+            assert response.status_code == status
 
 
 @pytest.mark.endure
