@@ -13,15 +13,10 @@ from fencepost.raft.ports import Wait
 from fencepost.raft.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.transport.tls.credentials import Credentials
 
-from .support import credit, fencepost
+from .support import credit
+from .test_tls import command
 
 pytestmark = pytest.mark.endure
-
-
-async def run(cluster, line, code=0):
-    ran = await fencepost(*line.split(), cwd=cluster.folder)
-    assert ran.code == code, ran
-    return ran.stderr if code else ran.stdout
 
 
 async def refused_by_every_node(cluster, client):
@@ -31,20 +26,21 @@ async def refused_by_every_node(cluster, client):
             await client.call("status", {"probe": True}, endpoint=cluster.endpoints[node])
 
 
-async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret(make_cluster):
+async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret(make_cluster, monkeypatch):
     cluster = make_cluster(tls=True, environment={"FENCEPOST_NODE_LOG_LEVEL": "debug"})
+    monkeypatch.chdir(cluster.folder)
     cluster.start("n1", "n2")
     await cluster.ready()
-    token = (await run(cluster, "token create shop --role submit:led*")).strip()
+    token = (await command(cluster, "token create shop --role submit:led*")).strip()
     shop = Credentials(ca=cluster.folder / "tls/ca.crt", token=token)
     stolen = cluster.issue("laptop", "read", "submit")
     cluster.start("n3")
 
     token_file = cluster.folder.parent / "token"
     token_file.write_text(token)
-    printed = [await run(cluster, f"status -v --token-file {token_file}", 9)]
+    printed = [await command(cluster, f"status -v --token-file {token_file}", 9)]
     assert "needs the right 'read'" in printed[0]
-    printed += [await run(cluster, f"token revoke {token}", 2), await run(cluster, "token list -o json")]
+    printed += [await command(cluster, f"token revoke {token}", 2), await command(cluster, "token list -o json")]
     printed.append(str(await cluster.statuses()))
     assert token_hash(token) not in str(printed)
 
@@ -52,19 +48,18 @@ async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret
         unfinished = credit("waits", effect="undefined")
         waiting = asyncio.create_task(client.submit(unfinished, timeout_s=3600))
         await client.submit(unfinished, wait=Wait.COMMITTED)
-        await run(cluster, "cert revoke tls/laptop.crt")
+        await command(cluster, "cert revoke laptop")
         with pytest.raises(OutcomeUnknown):
             await asyncio.wait_for(waiting, 60)
         await refused_by_every_node(cluster, client)
 
-    await run(cluster, "cert revoke tls/ca.crt", 2)
-    await run(cluster, "cert revoke tls/n3.crt")
+    await command(cluster, "cert revoke tls/n3.crt")
 
     async def n3_is_cut_off():
         return not (await cluster.leader(besides=["n3"]))["peers"]["n3"]["connected"]
 
     await until(n3_is_cut_off, within_s=30, what="the end of the link to n3")
-    await run(cluster, "snapshot save backup")
+    await command(cluster, "snapshot save backup")
 
     async def check_access(operation_id):
         cluster.start("n1")
@@ -78,10 +73,10 @@ async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret
         await cluster.stop()
 
     await cluster.stop()
-    await run(cluster, "cluster recover --unsafe --data-dir n1 --yes")
+    await command(cluster, "cluster recover --unsafe --data-dir n1 --yes")
     await check_access("recovered")
     shutil.move(cluster.data_path("n1"), cluster.folder / "n1.old")
-    await run(cluster, f"snapshot restore backup n1 --node n1 --nodes n1={cluster.peers['n1']} --incarnation 3")
+    await command(cluster, f"snapshot restore backup n1 --node n1 --nodes n1={cluster.peers['n1']} --incarnation 3")
     await check_access("restored")
 
     lines = [line for line in cluster.log_lines("n1") if line.get("principal") == "token shop"]

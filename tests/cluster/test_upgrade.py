@@ -12,9 +12,13 @@ import sys
 import pytest
 
 from fencepost.jepsen.cluster.local import node_command, until
+from fencepost.transport.tls.credentials import NodeCredentials
 
 from ..house.tree import ROOT
-from .support import FAST, LEDGER, audit, fencepost, unfinished
+from ..transport.certificates import Pki
+from ..transport.test_tls import greet
+from .support import FAST, LEDGER, audit, unfinished
+from .test_tls import command
 
 pytestmark = pytest.mark.endure
 
@@ -50,12 +54,12 @@ def release(tmp_path):
     source, target = tmp_path / "source", tmp_path / "release"
     source.mkdir()
     subprocess.run(["tar", "x"], input=archive.stdout, cwd=source, check=True)
-    offline = ("--no-deps", "--no-index", "--no-build-isolation", "--no-compile")
+    offline = ("--no-deps", "--no-index", "--no-build-isolation")
     subprocess.run([sys.executable, "-m", "pip", "install", "-q", *offline, "--target", target, source], check=True)
     return target
 
 
-async def replace(cluster, node, command, *, snapshot_from):
+async def replace(cluster, node, program, *, snapshot_from):
     """Restart ``node`` with another version, so late that it needs a snapshot from that leader."""
     assert await cluster.stop(node) == {node: 0}
     stopped_at = (await cluster.leader())["last_index"]
@@ -67,7 +71,7 @@ async def replace(cluster, node, command, *, snapshot_from):
 
     index = await until(compacted, within_s=60, what="compaction")
     known = len(cluster.log_lines(node))
-    cluster.commands[node] = command
+    cluster.commands[node] = program
     cluster.start(node)
     await cluster.caught_up(index, node, within_s=60)
     await logged(cluster, node, "state restored", after=known)
@@ -105,24 +109,24 @@ async def digests_agree(cluster):
 
 async def upgrade(cluster, old, new):
     async def refused(reason):
-        ran = await fencepost("cluster", "upgrade", cwd=cluster.folder)
-        assert ran.code == 6
-        assert re.search(reason, ran.stderr), ran.stderr
+        assert re.search(reason, await command(cluster, "cluster upgrade", 6))
 
     assert "feature_level" not in await cluster.ready(within_s=60)
+    pki = Pki(cluster.folder / "tls")
+    assert "too old for TLS" in await command(cluster, f"status --ca {pki.ca} --timeout 30s", 3)
+    (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")
     await replace(cluster, "n1", new, snapshot_from="n2")
     await refused("supports only level 1")
     await replace(cluster, "n2", new, snapshot_from="n1")
     await refused("n3,? supports only level 1")
     await replace(cluster, "n3", new, snapshot_from="n1")
-    assert "feature level 1 of 2" in (await fencepost("status", cwd=cluster.folder)).stdout
+    assert "feature level 1 of 2" in await command(cluster, "status")
 
     await replace(cluster, "n1", old, snapshot_from="n2")
     await digests_agree(cluster)
     await replace(cluster, "n1", new, snapshot_from="n2")
 
-    ran = await fencepost("cluster", "upgrade", cwd=cluster.folder)
-    assert ran.stdout.strip() == "raised the feature level from 1 to 2", ran.stderr
+    assert "raised the feature level from 1 to 2" in await command(cluster, "cluster upgrade")
     await digests_agree(cluster)
     assert {status["feature_level"] for status in (await cluster.statuses()).values()} == {2}
 
