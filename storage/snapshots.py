@@ -147,8 +147,10 @@ class FileSnapshotStore:
             try:
                 with self._final():
                     intake.append(data)
-            except StorageError:
+            except StorageError as error:
                 self._forget_receiving()
+                if isinstance(error, StorageFull):  # The log needs the space more.
+                    self._prune_volumes()
                 raise
         return intake.offset
 
@@ -227,6 +229,10 @@ class FileSnapshotStore:
         except OSError as error:
             raise disk_failure(error, "tidying", self._folder) from error
         self._files = {label: file for label, file in self._files.items() if file.path.name in kept}
+        self._prune_volumes()
+
+    def _prune_volumes(self) -> None:
+        kept = set(filter(snapshot_place, names_in(self._disk, self._folder)))
         referenced = {name for file in self._files.values() for name in file.volumes}
         for name in sorted(kept - {file.path.name for file in self._files.values()}):
             with suppress(StorageError, FileNotFoundError):  # From before the last start: nothing depends on it.

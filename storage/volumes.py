@@ -13,10 +13,10 @@ from weakref import WeakSet
 
 import google_crc32c
 
-from ..raft.core.contents import Volume, VolumeName
+from ..raft.core.contents import REPAIR_VOLUME, Volume, VolumeName
 from ..raft.core.errors import StorageCorrupt
 from .disk import Disk, write_fully
-from .failures import corrupt_file, disk_failure
+from .failures import disk_failure
 from .formatting import names_in
 from .statefiles import TEMPORARY, create_anew
 
@@ -42,13 +42,13 @@ class VolumeFiles:
         try:
             data = self._disk.read_at(path, offset, length + whole)
         except FileNotFoundError as error:
-            raise corrupt_file(path, "it is missing") from error
+            raise _damaged(path, "it is missing") from error
         except OSError as error:
             raise disk_failure(error, "reading", path) from error
         if len(data) != length:
-            raise corrupt_file(path, f"its size is not {name.size} bytes")
+            raise _damaged(path, f"its size is not {name.size} bytes")
         if whole and google_crc32c.value(data) != name.checksum:
-            raise corrupt_file(path, "its checksum is wrong")
+            raise _damaged(path, "its checksum is wrong")
         return data
 
     def verify(self, name: VolumeName) -> None:
@@ -98,3 +98,7 @@ class VolumeFiles:
 
 def _file_name(name: VolumeName) -> str:
     return f"{name.number:016d}-{name.size}-{name.checksum:08x}{SUFFIX}"
+
+
+def _damaged(path: Path, what: str) -> StorageCorrupt:
+    return StorageCorrupt(f"{path} is damaged: {what}", next_step=REPAIR_VOLUME)

@@ -16,6 +16,8 @@ _MAGIC = b"fencepsn\x00\x02"
 CATALOG_HEAD_BYTES = len(_MAGIC) + 4
 _NAME_BYTES = 24
 
+REPAIR_VOLUME = "copy the file of the same name from another node and start this one again, or replace this node"
+
 
 class VolumeName(NamedTuple):
     """Volumes of one cluster with the same name hold the same bytes."""

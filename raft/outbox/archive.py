@@ -1,6 +1,6 @@
 """Finished operations in encoded blocks, oldest first. Blocks are joined into volumes, which snapshots move to disk.
 
-What stays in memory is twelve bytes per id, so a new id is recognised without any read.
+What stays in memory is twenty bytes per operation, with which a new id is recognised without any read.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ class Archive:
         self.volumes: deque[Volume] = deque()
         self.loose: deque[Block] = deque()
         """The newest blocks, which are not yet joined. Each has a volume of its own, in memory."""
+        self.read_cost = 0
+        """Grows with each read, by roughly the microseconds that it takes."""
         self.failure: StorageError | None = None
         """The last failed read. The node must stop, since it no longer knows every id."""
         self._buckets: list[bytes] = []
@@ -77,10 +79,10 @@ class Archive:
         """Make the operations of the next block known."""
         self._buckets = self._buckets or [b""] * (_BUCKET_MASK + 1)
         number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
-        block.low, block.high = min(head.indexes), max(head.indexes)
+        block.indexes = memoryview(Struct(f"{len(head.ids)}Q").pack(*sorted(head.indexes))).cast("Q")
         block.states = tuple({run.state: None for run in head.runs})
         if self.blocks:
-            while self._lows and self._lows[-1].low > block.low:
+            while self._lows and self._lows[-1].indexes[0] > block.indexes[0]:
                 self._lows.pop()
             self._lows.append(block)
         else:
@@ -119,6 +121,7 @@ class Archive:
     def operation(self, number: int, position: int) -> Operation:
         head, runs = self._head(number)
         records = self._cached(self._records, number, Block.records)
+        self.read_cost += 4
         return decode_operation(head.ids[position], head.indexes[position], runs[position], records[position])
 
     def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
@@ -131,7 +134,7 @@ class Archive:
 
     def lowest_index(self) -> int:
         """0 if it is empty."""
-        later = [self._lows[0].low] if self._lows else []
+        later = [self._lows[0].indexes[0]] if self._lows else []
         return min(self._front[0].indexes[self.skipped :] + later) if self.count else 0
 
     def _start(self, number: int) -> int:
@@ -141,6 +144,8 @@ class Archive:
         return self._cached(self._heads, number, lambda block: _spread(block.head()))
 
     def _cached(self, cache: dict[int, _T], number: int, read: Callable[[Block], _T]) -> _T:
+        if number not in cache:
+            self.read_cost += 100 + self.blocks[number].size // 1024
         try:
             found = cache[number] = cache.pop(number, None) or read(self.blocks[number])
         except StorageError as error:

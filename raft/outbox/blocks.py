@@ -6,6 +6,7 @@ the head can be read alone. Blocks enter the state digest: a change to these byt
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import groupby
 from operator import attrgetter
 from struct import Struct
@@ -14,12 +15,12 @@ from typing import Any, NamedTuple
 import google_crc32c
 import msgspec
 
-from ..core.contents import Volume
+from ..core.contents import REPAIR_VOLUME, Volume
 from ..core.errors import StorageCorrupt
 from .operation import HistoryRow, Operation, OperationState
 
 
-class Run(NamedTuple):
+class Run(msgspec.Struct, array_like=True, gc=False):
     """What consecutive operations have in common."""
 
     length: int
@@ -29,8 +30,8 @@ class Run(NamedTuple):
     term: int
     submitted_ns: int
     finished_ns: int
-    rows: list[HistoryRow]
-    """The dispatch and success of compact operations. Empty for an operation that is stored in full."""
+    rows: msgspec.Raw
+    """The encoded dispatch and success of compact operations. Empty for an operation that is stored in full."""
 
 
 class Head(NamedTuple):
@@ -46,6 +47,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_head = msgspec.msgpack.Decoder(Head).decode
 _decode_body = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
+_decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
 _decode_full = msgspec.msgpack.Decoder(Operation).decode
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
 """Never equal for expanded operations, whose first row has their own index."""
@@ -58,7 +60,7 @@ def encode_block(operations: list[Operation]) -> tuple[Head, bytes]:
         run = list(group)
         first = run[0]
         records += run if first.stored_digest else [(each.lane, each.payload, each.result) for each in run]
-        shared = [] if first.stored_digest else rows
+        shared = msgspec.Raw(_encode([] if first.stored_digest else rows))
         runs.append(Run(len(run), first.resource, effect, first.state, term, submitted_ns, first.finished_ns, shared))
     head = Head([each.operation_id for each in operations], [each.index for each in operations], runs)
     front, body = _encode(head), _encode(records)
@@ -68,16 +70,17 @@ def encode_block(operations: list[Operation]) -> tuple[Head, bytes]:
 
 
 def decode_operation(operation_id: str, index: int, run: Run, record: msgspec.Raw) -> Operation:
-    if not run.rows:
+    rows = _decode_rows(run.rows)
+    if not rows:
         return _decode_full(record)
     lane, payload, result = _decode_compact(record)
     return Operation(
         *(operation_id, run.resource, run.effect, lane, payload, b"", index, run.term, run.submitted_ns, run.state),
         attempt=1,
-        token=run.rows[-1].token,
+        token=rows[-1].token,
         result=result,
         finished_ns=run.finished_ns,
-        rows=run.rows,
+        rows=rows,
         place=index,
     )
 
@@ -85,10 +88,9 @@ def decode_operation(operation_id: str, index: int, run: Run, record: msgspec.Ra
 class Block:
     """Where a block is, and enough about it to skip it in a listing. Reads raise :class:`StorageError`."""
 
-    __slots__ = ("header", "high", "low", "offset", "size", "states", "volume")
-    low: int
-    high: int
-    """The range of its operations' indexes."""
+    __slots__ = ("header", "indexes", "offset", "size", "states", "volume")
+    indexes: Sequence[int]
+    """Its operations' indexes, sorted."""
     states: tuple[OperationState, ...]
 
     def __init__(self, volume: Volume, offset: int) -> None:
@@ -122,5 +124,5 @@ class Block:
     def _damaged(self, what: str) -> StorageCorrupt:
         return StorageCorrupt(
             f"{self.volume.location} is damaged at offset {self.offset}: the {what} of a block is wrong",
-            next_step="fencepost explain STORAGE_CORRUPT",
+            next_step=REPAIR_VOLUME,
         )

@@ -13,9 +13,6 @@ from .blocks import Run
 from .operation import Operation
 from .state import OutboxState
 
-READ_COST = 4
-"""Reading an archived operation counts as scanning this many, plus one per KiB."""
-
 _Item = tuple[int, str, Operation | Run, int, int]
 """Signed index, id, and a resident operation or a run with block number and position."""
 
@@ -49,33 +46,32 @@ def scan(
         (sign * each.index, each.operation_id, each, 0, 0) for each in state.by_index.beyond(cursor, sign)
     )
     archived = _archived(state.archive, wanted.states, cursor, sign)
+    archive, counted = state.archive, state.archive.read_cost
     for key, operation_id, fields, number, position in merge(resident, archived):
-        operation, cost = None, 1
+        operation = None
         if wanted.admits(operation_id, fields):
-            if isinstance(fields, Operation):
-                operation = fields
-            else:
-                operation = state.archive.operation(number, position)
-                cost = READ_COST + (len(operation.payload) + len(operation.result)) // 1024
-        yield sign * key, operation if operation is not None and wanted.lane in (None, operation.lane) else None, cost
+            found = fields if isinstance(fields, Operation) else archive.operation(number, position)
+            operation = found if wanted.lane in (None, found.lane) else None
+        yield sign * key, operation, 1 + archive.read_cost - counted
+        counted = archive.read_cost
 
 
 def operations_at(state: OutboxState, indexes: list[int]) -> Iterator[Operation]:
     """The remembered operations with these sorted indexes, in any order."""
     yield from filter(None, map(state.by_index.get, indexes))
-    archive = state.archive
+    archive, wanted = state.archive, set(indexes)
     for number, block in archive.blocks.items():
-        if wanted := set(indexes[bisect_left(indexes, block.low) : bisect_right(indexes, block.high)]):
+        if indexes and block.indexes[-1] >= indexes[0] and not wanted.isdisjoint(block.indexes):
             yield from (archive.operation(number, at) for index, *_, at in archive.members(number) if index in wanted)
 
 
 def _archived(archive: Archive, states: Collection[str], cursor: float, sign: int) -> Iterator[_Item]:
-    """Blocks are in finishing order, so their index ranges overlap. Each is opened when its range is reached."""
-    starts = [
-        (block.low if sign > 0 else -block.high, number)
-        for number, block in archive.blocks.items()
-        if (block.high if sign > 0 else -block.low) > cursor
-    ]
+    """Blocks are in finishing order, so their index ranges overlap. Each is opened when its next index is due."""
+    starts = []
+    for number, block in archive.blocks.items():
+        at = bisect_right(block.indexes, cursor) if sign > 0 else bisect_left(block.indexes, -cursor) - 1
+        if 0 <= at < len(block.indexes):
+            starts.append((sign * block.indexes[at], number))
     heap: list[_Item] = []
     for start, number in sorted(starts):
         while heap and heap[0][0] < start:

@@ -44,7 +44,7 @@ class HistoryRow(NamedTuple):
 
 
 class Operation(Struct, array_like=True, eq=False, gc=False):
-    """Snapshots store these fields in this order: add new ones at the end, with a default.
+    """Snapshots and blocks store these fields in this order. Nodes compare blocks, so a new field needs a new level.
 
     From feature level 2 an operation is *compact* for as long as it heads straight for a success at its first attempt:
     its digest and first history row are derived, and it shares the other rows with its batch. Any other change

@@ -21,6 +21,8 @@ BLOCK_OPERATIONS = 256
 """A block weighs about as much as this many empty operations. The first blocks are smaller, like the first volumes."""
 CATCH_UP = 8
 """After an upgrade, this many times the newly finished weight is sealed, so that no entry takes long."""
+CATCH_UP_OPERATIONS = 1024
+"""But no more than this many beyond twice those just finished: a large payload outweighs a thousand small ones."""
 
 _finished_ns = attrgetter("finished_ns")
 _index = attrgetter("index")
@@ -32,7 +34,7 @@ def seal(state: OutboxState, finished: int) -> None:
     block_weight = min(4 + state.archive.next_number, BLOCK_OPERATIONS) * OPERATION_WEIGHT
     if state.unsealed < block_weight:
         return
-    operations, weights = _take(state, CATCH_UP * state.unsealed)
+    operations, weights = _take(state, CATCH_UP * state.unsealed, CATCH_UP_OPERATIONS + 2 * finished)
     state.unsealed = 0
     state.remove_operations(operations)
     terms = state.terms - sum([operation_terms(each) for each in operations if each.stored_digest])
@@ -44,7 +46,7 @@ def seal(state: OutboxState, finished: int) -> None:
     state.terms = sum_of(terms + state.archive.append(operations[start:]).term)
 
 
-def _take(state: OutboxState, allowance: int) -> tuple[list[Operation], list[int]]:
+def _take(state: OutboxState, allowance: int, count: int) -> tuple[list[Operation], list[int]]:
     """The oldest finished operations, and their weights."""
     operations: list[Operation] = []
     weights: list[int] = []
@@ -53,7 +55,7 @@ def _take(state: OutboxState, allowance: int) -> tuple[list[Operation], list[int
         operations += tied
         weights += (added := _weights(tied))
         allowance -= sum(added)
-        if allowance <= 0:
+        if allowance <= 0 or len(operations) >= count:
             break
     for _ in operations:
         state.ended.popleft()

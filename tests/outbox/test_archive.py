@@ -150,6 +150,28 @@ def test_the_bytes_of_both_levels_are_fixed():
     ]
 
 
+def test_the_bytes_of_expanded_operations_in_blocks_are_fixed():
+    machine = finish(OutboxMachine(), 20)
+    machine.level_raised(2, 0)
+    assert finish(machine, 5).state_hash().hex() == "f520314c0c63bb33c3c9cc00bc6f9d25"
+
+
+def test_a_large_payload_does_not_archive_an_upgraded_state_at_once():
+    machine = finish(OutboxMachine(), 2000, batch=100)
+    machine.level_raised(2, 0)
+    assert finish(machine, 1, batch=1, payload=bytes(1 << 20)).archive.count == 1100
+
+
+def test_a_page_does_not_read_blocks_that_only_span_its_cursor():
+    machine = compact_machine()
+    write(machine, *[Command(f"slow{index}", "ledger", "credit", "", b"") for index in range(1, 21)])
+    for index in range(1, 21):
+        write(machine, Outcome("ledger", FencingToken(1, 1), [(index, 1, 0, b"", "", 0)]))
+        finish(machine, 30, batch=30)
+    assert next(scan(machine, Filter(), 25))[0] == 26
+    assert len(machine.archive._heads) == 1
+
+
 def test_a_new_id_reads_nothing():
     machine = finish(compact_machine(), 100)
     for volume in machine.archive.volumes:
@@ -216,7 +238,7 @@ def test_forgetting_is_paced_and_leaves_nothing():
         (bookkeeping.begin_change, "expand(state, operation)", "pass"),
         (sealing._take, "sorted(group, key=_index)", "list(group)"),
         (blocks.encode_block, "groupby(operations, _shared)", "((_shared(each), [each]) for each in operations[::-1])"),
-        (archive.Archive.register, "self._lows[-1].low > block.low", "False"),
+        (archive.Archive.register, "self._lows[-1].indexes[0] > block.indexes[0]", "False"),
         (archive.Archive.forget_oldest, "[size:]", "[:0]; buckets[:] = [b''] * len(buckets)"),
         (retention.forget_run, "latest_believed_ns(ids, run.submitted_ns)", "0"),
         (snapshot._load_archive, "head.unsealed", "0"),

@@ -123,6 +123,14 @@ def test_a_full_disk_leaves_the_volume_in_memory():
     assert holds(open_store(disk), 1)
 
 
+def test_a_transfer_that_fills_the_disk_frees_it_again():
+    (_, leader), (disk, follower) = holding(1, 2, 3, 4, 5), holding(1, index=10)
+    disk.capacity_bytes = disk.capacity_bytes - disk.capacity_left + 3 * SIZE
+    with pytest.raises(StorageFull):
+        send(leader, follower)
+    assert set(files(disk)) == {1}
+
+
 def test_a_crash_at_any_step_leaves_a_whole_snapshot():
     """From a snapshot without volumes, as after an upgrade, to one that is taken, one received, and a deletion."""
     (disk, store), (_, leader) = holding(index=10), holding(2, 3)
@@ -156,7 +164,7 @@ def test_a_backup_is_restored_into_volumes(monkeypatch):
         (VolumeFiles.read, "if whole and", "if False and", test_a_transfer_keeps_intact_volumes_across_a_restart),
         (Intake._volume, "self._intact = False", "pass", test_damage_in_transit_is_refused),
         (
-            FileSnapshotStore._prune,
+            FileSnapshotStore._prune_volumes,
             "self._receiving is not None",
             "False",
             test_a_snapshot_taken_during_a_transfer_keeps_its_volumes,
