@@ -1,4 +1,4 @@
-"""Why a history is illegal: the first answer that no order explains, and an order of all before it."""
+"""Explains an illegal history: the first result that cannot be linearized, and a valid order up to it."""
 
 from __future__ import annotations
 
@@ -10,34 +10,33 @@ from .operation import Operation, Status, as_text, describe
 from .search import Verdict, search
 
 ORDER_SHOWN = 12
-"""How many operations of an order are told to people: the last ones."""
+"""How many of an order's last operations are printed."""
 
 
 class Explanation(NamedTuple):
-    """About one key that is not ok. Operations are named by their place in the history."""
+    """Why one key is not OK. Operations are identified by their index in the history."""
 
     key: int | str
     verdict: Verdict
     order: tuple[int, ...]
-    """With ILLEGAL: an order that explains all that had been answered before ``blocked`` was."""
+    """If ILLEGAL: a linearization of everything that returned before ``blocked``."""
     state: object
     """The object after ``order``, as a JSON value."""
     blocked: int | None
-    """With ILLEGAL: the operation whose answer fits nowhere. All before it in time can be explained
-    without it, and nothing can with it. None if the bound on the work did not allow to find it."""
+    """If ILLEGAL: the first operation that cannot be linearized. None if the step limit was reached first."""
     remarks: tuple[str, ...]
-    """What the model itself finds wrong, in words. Each is a proof of its own."""
+    """Violations that the model found without a search. Each one proves the history illegal."""
     steps: int
-    """The work done at this key."""
+    """Search steps spent on this key."""
 
 
 def explain(
     places: Sequence[int], operations: Sequence[Operation], model: Model, steps_max: int
 ) -> tuple[tuple[int, ...], object, int | None]:
-    """For an illegal history of one key: order, state and blocked operation, as in :class:`Explanation`.
+    """Return the order, state and blocked operation of an :class:`Explanation` for one key.
 
-    ``operations`` are frozen and ``places`` say where each stands in the whole history. Whether the
-    history up to a return is illegal can only change from no to yes, so the return is found by halving.
+    ``operations`` are frozen, and ``places`` are their indexes in the whole history. Extending an illegal prefix never
+    makes it legal, so binary search finds the shortest one.
     """
     returns = sorted(
         (i for i, operation in enumerate(operations) if operation.status in (Status.OK, Status.DONE)),
@@ -62,8 +61,8 @@ def explain(
 
 
 def until(operations: Sequence[Operation], returns: Sequence[int], count: int) -> list[Operation]:
-    """The history as it was after the first ``count`` of ``returns``: what had not yet returned is unknown,
-    and what had not been invoked is left out (as failed, so that places stay)."""
+    """The history as of the first ``count`` returns. Pending operations become unknown, and later ones are marked as
+    failed so that indexes do not change."""
     returned = frozenset(returns[:count])
     last = operations[returns[count - 1]].return_ if count else None
     seen = []
@@ -78,7 +77,7 @@ def until(operations: Sequence[Operation], returns: Sequence[int], count: int) -
 
 
 def lines(explanation: Explanation, history: Sequence[Operation], numbers: Sequence[int]) -> Iterator[str]:
-    """The explanation for people. ``numbers`` are the lines of the file on which the operations stand."""
+    """Format the explanation. ``numbers`` holds each operation's line number."""
 
     def told(place: int) -> str:
         return f"line {numbers[place]}: {describe(history[place])}"

@@ -18,19 +18,19 @@ class FenceProperty(StrEnum):
 
     LOWER_AFTER_HIGHER = "a lower token was accepted after a higher one"
     ACCEPTED_TWICE = "one operation id was accepted twice"
-    ACCEPTED_AFTER_DUPLICATE = "an operation id was accepted after it had been called a duplicate"
+    ACCEPTED_AFTER_DUPLICATE = "an operation id was accepted after it was reported as a duplicate"
     DUPLICATE_OF_NOTHING = "an operation that was never applied was reported as a duplicate"
-    STALE_FOR_NOTHING = "a token was called stale and nobody had a higher one"
+    STALE_FOR_NOTHING = "a token was reported as stale although no higher one existed"
 
 
 class Violation(NamedTuple):
-    """One place where a property does not hold."""
+    """One violation of a property."""
 
     broken: FenceProperty
     operation: Operation
-    """Whose answer is wrong, if the others are right."""
+    """The operation with the wrong result, assuming that the others are right."""
     other: Operation | None
-    """The operation that it contradicts, where it is one."""
+    """The operation that it contradicts, if any."""
 
     def __str__(self) -> str:
         beside = f"; before: {describe(self.other)}" if self.other is not None else ""
@@ -44,7 +44,7 @@ class _Apply(NamedTuple):
 
     @property
     def answer(self) -> object:
-        """What was answered; None where that is not known."""
+        """The result, or None if unknown."""
         return self.operation.out if self.operation.status is Status.OK else None
 
     @property

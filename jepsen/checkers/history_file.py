@@ -1,9 +1,8 @@
-"""Histories as files: one operation a line, as a JSON object (jepsen/README.md, Checking histories).
+"""Parses history files: one JSON object per line and operation (jepsen/README.md, Checking histories).
 
-The fields of an operation are ``process``, ``op``, ``key``, ``value``, ``out``, ``invoke``, ``return``,
-``status``, ``position``; a cas has ``from`` and ``to``, an apply ``token`` and ``idem``, in place of
-``value`` or in it.
-Fields of other names are left alone.
+The fields are ``process``, ``op``, ``key``, ``value``, ``out``, ``invoke``, ``return``, ``status`` and ``position``. A
+cas has ``from`` and ``to``, and an apply ``token`` and ``idem``, at the top level or inside ``value``. Other fields are
+ignored.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class History(NamedTuple):
 
     operations: list[Operation]
     numbers: list[int]
-    """The line of each operation, from 1 on."""
+    """The 1-based line number of each operation."""
     model: Model
 
 
@@ -46,10 +45,7 @@ class _Malformed(ValueError):
 
 
 def read_history(path: Path) -> History:
-    """Read a file and recognise the kind of its objects.
-
-    Raises :class:`HistoryInvalid` naming file and line for what cannot be read or cannot have been.
-    """
+    """Read a history and infer its model. Raises :class:`HistoryInvalid` with the file and line."""
     try:
         raw = path.read_bytes()
     except OSError as error:
@@ -88,7 +84,7 @@ def _refuse(name: str, wrong: Sequence[tuple[int, str]]) -> NoReturn:
     raise HistoryInvalid(f"{name}:{first}: {text}", tried=tried, next_step="fencepost explain HISTORY_INVALID")
 
 
-# -- what kind of object ---------------------------------------------------------------------------
+# -- inferring the model ---------------------------------------------------------------------------
 
 
 def recognise(operations: Sequence[Operation]) -> tuple[Model, int, str]:
@@ -109,7 +105,7 @@ def recognise(operations: Sequence[Operation]) -> tuple[Model, int, str]:
         return Append(str if _of_strings(operations) else list), 0, ""
     kinds = [isinstance(operation.value, ApplyValue) and type(operation.value.token) for operation in operations]
     odd = next((place for place, kind in enumerate(kinds) if kind is not kinds[0]), 0)
-    return Fenced(), odd, "tokens are whole numbers, or all of them incarnation and term" if odd else ""
+    return Fenced(), odd, "tokens must be all integers or all (incarnation, term) pairs" if odd else ""
 
 
 def _of_strings(operations: Sequence[Operation]) -> bool:
@@ -143,7 +139,7 @@ def _object(line: bytes) -> Mapping[str, Any]:
     except ValueError as error:
         raise _Malformed(f"unsupported JSON: {error}") from error
     if not isinstance(value, dict):
-        raise _Malformed(f"a line is a JSON object, not {_kind(value)}")
+        raise _Malformed(f"a line must be a JSON object, not {_kind(value)}")
     return value
 
 
@@ -210,14 +206,14 @@ def _value(op: str, fields: Mapping[str, Any]) -> object:
 
 
 def _token(value: Any) -> int | FencingToken:
-    """A whole number, or a token as fencepost prints it: ``{"incarnation": "1", "term": "7"}``."""
+    """An integer, or a token as fencepost prints it: ``{"incarnation": "1", "term": "7"}``."""
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, dict):
         incarnation, term = (str(value.get(name)) for name in FencingToken._fields)
         if (incarnation + term).isascii() and incarnation.isdigit() and term.isdigit():
             return FencingToken(int(incarnation), int(term))
-    raise _Malformed("`token` is a whole number, or incarnation and term as decimal strings")
+    raise _Malformed("`token` must be an integer, or incarnation and term as decimal strings")
 
 
 def _present(fields: Mapping[str, Any], name: str) -> Any:
@@ -235,7 +231,7 @@ def _field(fields: Mapping[str, Any], name: str, *kinds: type) -> Any:
 
 
 _NAMES: dict[type, str] = {
-    int: "a whole number", str: "a text", float: "a number with a fraction", bool: "true or false",
+    int: "an integer", str: "a string", float: "a number with a fraction", bool: "true or false",
     list: "an array", dict: "an object", type(None): "null",
 }  # fmt: skip
 

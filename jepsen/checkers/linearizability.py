@@ -1,5 +1,5 @@
-"""Whether a history is linearizable: key by key, since a history is if and only if each object's part is
-(Herlihy and Wing, "Linearizability", 1990, theorem 1)."""
+"""Checks linearizability key by key: a history is linearizable if and only if each object's subhistory is (Herlihy and
+Wing, "Linearizability", 1990, theorem 1)."""
 
 from __future__ import annotations
 
@@ -15,28 +15,26 @@ from .validation import problems
 from .values import freeze
 
 STEPS_MAX = 5_000_000
-"""How often an operation is tried in a state, at one key, before the verdict is unknown."""
+"""Search steps per key before the verdict is UNKNOWN."""
 
 
 class Judgement(NamedTuple):
-    """What is known of a history, and why."""
+    """The verdict on a history, with evidence."""
 
     verdict: Verdict
     """ILLEGAL if any key is; else UNKNOWN if any key is; else OK."""
     orders: Mapping[int | str, tuple[int, ...]]
-    """For each key that is ok: an order that explains it, by places in the history. Unknown outcomes
-    that need not have happened are left out of it, and so are failed operations."""
+    """A linearization of each OK key, as history indexes. Omits failed operations and unneeded unknown ones."""
     explanations: tuple[Explanation, ...]
     """One for each key that is not ok."""
     steps: int
-    """The work done in all."""
+    """Total search steps."""
 
 
 def check(history: Sequence[Operation], model: Model, *, steps_max: int = STEPS_MAX) -> Judgement:
-    """Judge ``history``, in any order, as one of objects like ``model``.
+    """Check ``history``, which need not be sorted, against ``model``.
 
-    ``steps_max`` bounds the work at each key. An UNKNOWN verdict is never a guess in either direction.
-    Raises :class:`HistoryInvalid` for a history that cannot have been.
+    A key that needs more than ``steps_max`` steps is UNKNOWN. Raises :class:`HistoryInvalid` for a malformed history.
     """
     for problem in problems(history, model):
         raise HistoryInvalid(f"operation {problem.place}, {describe(history[problem.place])}: {problem.text}")

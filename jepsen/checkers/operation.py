@@ -1,4 +1,4 @@
-"""One operation of a recorded history: what a client asked, what it heard, and between which two moments."""
+"""One operation of a recorded history: its request, result and time interval."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ class Status(StrEnum):
     INFO = "info"
     """It may have taken effect, once, at any time after ``invoke``, or may still do so."""
     DONE = "done"
-    """It took effect once, between ``invoke`` and ``return_`` (without one: before the end), and what it
-    answered is not known. No client says so: ``settle`` makes it of INFO."""
+    """It took effect once, between ``invoke`` and ``return_`` (or the end of the history), with an unknown result. Only
+    ``settle`` produces this status, from INFO."""
 
 
 class CasValue(NamedTuple):
-    """The ``value`` of a ``cas``: write ``to`` if ``from_`` stands there."""
+    """The ``value`` of a ``cas``: write ``to`` if the current value is ``from_``."""
 
     from_: object
     to: object
 
 
 class ApplyValue(NamedTuple):
-    """The ``value`` of an ``apply``: under which token, and the operation id that it is known by."""
+    """The ``value`` of an ``apply``: its fencing token and operation id."""
 
     token: int | FencingToken
     idem: str | int
@@ -54,8 +54,8 @@ class Answer(StrEnum):
 class Operation(NamedTuple):
     """One line of a history.
 
-    Times are integers of one order for all processes: nanoseconds, events, whatever. Two operations
-    of which one returns when the other is invoked are concurrent, unless one process made both.
+    Times are integers on a scale that all processes share, such as nanoseconds or event numbers. If one operation
+    returns exactly when another is invoked, they are concurrent unless they belong to the same process.
     """
 
     process: int | str
@@ -64,29 +64,28 @@ class Operation(NamedTuple):
     key: int | str
     """Keys are independent: each has an object of its own."""
     value: object
-    """What was asked: a JSON value, a :class:`CasValue` or an :class:`ApplyValue`; None for a read."""
+    """The argument: a JSON value, a :class:`CasValue` or an :class:`ApplyValue`; None for a read."""
     out: object
-    """What was answered: the value read, whether a cas held, what an apply decided. Ignored elsewhere."""
+    """The result of a read, cas or apply. Otherwise ignored."""
     invoke: int
     return_: int | None
-    """None where nothing was heard. Ignored with INFO."""
+    """None if there was no response. Ignored for INFO."""
     status: Status = Status.OK
     position: int | None = None
-    """Where it stands in the log, if that is known (``settle``): then it took effect after every operation of its
-    key that stands before it. Ignored with INFO and FAIL."""
+    """The log position, if known (``settle``), which orders the operations on a key. Ignored for INFO and FAIL."""
 
 
 Identity = tuple[int | str, int | str, int]
 
 
 def identity_of(operation: Operation) -> Identity:
-    """``(process, key, invoke)``: a process has one operation at a time under way at a key."""
+    """``(process, key, invoke)``: a process has at most one operation in flight per key."""
     return operation.process, operation.key, operation.invoke
 
 
 def own_order(operation: Operation) -> tuple[int, float]:
-    """Sorts the operations of one process: one of which it did not hear the end is before what it began at the same
-    moment. Those that it made in no time stay as they were recorded."""
+    """Sort key for one process's operations. One without a response precedes another invoked at the same time, and
+    instantaneous ones keep their recorded order."""
     if operation.return_ is None or operation.status is Status.INFO:
         return operation.invoke, -inf
     return operation.invoke, operation.return_
@@ -111,6 +110,6 @@ def describe(operation: Operation) -> str:
 
 
 def as_text(value: object) -> str:
-    """A value as JSON where it is one, in one line that never speaks to the terminal."""
+    """Format a value as one line of JSON, with control characters escaped."""
     text = json.dumps(value, ensure_ascii=False, default=repr)
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)

@@ -1,20 +1,18 @@
-"""The search for an order that explains a history of one object.
+"""Searches for a linearization of one object's history.
 
-The algorithm is Wing and Gong's ("Testing and Verifying Concurrent Objects", 1993) as Lowe improved it
-("Testing for Linearizability", 2017): calls and returns stand in one list; an operation may be placed
-next if its call stands before the first return; placing it takes both out; at a return nothing can be
-placed any more, and the last choice is taken back. Configurations met before are not entered again.
+The algorithm is Wing and Gong's ("Testing and Verifying Concurrent Objects", 1993) with Lowe's improvements ("Testing
+for Linearizability", 2017). Calls and returns form one linked list. An operation may be placed next if its call
+precedes the first return, and placing it unlinks both. On reaching a return the search backtracks. Visited
+configurations are skipped.
 
-Four things keep it short, none of which changes a verdict:
+Four optimizations prune the search without changing the verdict:
 
-- An operation that leaves every state as it is (a read) is placed as soon as it fits: whatever
-  follows does so as well after it, and it could only be in the way later.
-- Unknown outcomes are optional and never due, so a configuration is hopeless already if the same
-  one with fewer of them placed was met before.
-- Of unknown outcomes that ask for the same, the earliest goes first.
-- An unknown outcome that changes nothing is not placed.
+- A read-only operation is placed as soon as it fits, since delaying it cannot help.
+- Unknown outcomes are optional, so a configuration is skipped if it was visited with a subset of them placed.
+- Identical unknown operations are placed in invocation order.
+- An unknown operation that changes nothing is not placed.
 
-The bound on the work is a number of steps, so that it is the same on every machine.
+The limit is a number of steps, so that the verdict is the same on every machine.
 """
 
 from __future__ import annotations
@@ -30,32 +28,32 @@ from .operation import Operation, Status, own_order
 
 
 class Verdict(StrEnum):
-    """What is known of a history."""
+    """Whether a history is linearizable."""
 
     OK = "ok"
-    """There is an order of its operations, true to time, in which an object would have answered so."""
+    """Some order that respects real time produces the recorded results."""
     ILLEGAL = "illegal"
-    """There is none."""
+    """No such order exists."""
     UNKNOWN = "unknown"
-    """The search was given up at its bound."""
+    """The search reached its step limit."""
 
 
 class Found(NamedTuple):
-    """What a search has come to."""
+    """The result of a search."""
 
     verdict: Verdict
     order: tuple[int, ...]
-    """With OK: which operations were placed, in order, by their place in what was searched."""
+    """If OK: the indexes of the placed operations, in order."""
     steps: int
 
 
 class _Placed(NamedTuple):
-    """One operation that was placed, and what to go back to."""
+    """A placed operation, with the state to restore when backtracking."""
 
     operation: int
     state: Hashable
     forced: bool
-    """Whether there is no other choice to be tried instead."""
+    """True if there is no alternative to try."""
 
 
 def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Found:
@@ -85,24 +83,24 @@ class _Search:
             self._after[i] |= 1 << before
         self._twin = _twins(operations, self._after)
         self._left = 0
-        """How many operations that must be placed are not."""
+        """The number of required operations still to place."""
         self._link()
         self._state = model.initial
         self._done = 0
-        """Which operations that must be placed are, as bits."""
+        """Bit set of the required operations placed."""
         self._used = 0
-        """Which optional ones are."""
+        """Bit set of the optional operations placed."""
         self._placed: list[_Placed] = []
-        self._met: dict[tuple[int, Hashable], list[int]] = {}
-        """By what must be placed, and the state: which optional ones were used there."""
+        self._visited: dict[tuple[int, Hashable], list[int]] = {}
+        """The ``_used`` sets visited for each ``(_done, _state)``."""
 
     def _counts(self, i: int) -> bool:
-        """Not what never happened, nor what changes nothing and has shown nothing."""
+        """False for failed operations, and for read-only ones without a result."""
         status = self._operations[i].status
         return status is Status.OK or (status is not Status.FAIL and not self._observes[i])
 
     def _in_log(self) -> list[int]:
-        """The operations that must be placed and stand in the log, in its order."""
+        """The required operations that have a log position, in log order."""
         known = [
             (operation.position, i)
             for i, operation in enumerate(self._operations)
@@ -111,7 +109,7 @@ class _Search:
         return [i for _, i in sorted(known)]
 
     def _link(self) -> None:
-        """String calls and returns by time. At one time calls come first: those two are concurrent."""
+        """Link calls and returns by time. Calls come first on a tie, which makes the operations concurrent."""
         events: list[tuple[float, int, int]] = []
         for i in filter(self._counts, range(self._n)):
             operation = self._operations[i]
@@ -138,8 +136,8 @@ class _Search:
                 else:
                     node = self._next[node]
                 continue
-            # A return: whoever is to come before it has had every chance.
-            changed = self._take_back()
+            # A return: every operation that could precede it has been tried.
+            changed = self._backtrack()
             if changed is None:
                 return self._found(Verdict.ILLEGAL)
             node = self._next[changed]
@@ -152,7 +150,7 @@ class _Search:
     # -- placing -----------------------------------------------------------------------------------
 
     def _place(self, i: int) -> bool:
-        """Place operation ``i`` next, if that is possible and leads to what was not met before."""
+        """Place operation ``i`` next, if that is legal and leads to an unvisited configuration."""
         if self._after[i] & ~self._done or self._twin[i] & ~self._used:
             return False
         self._steps += 1
@@ -166,7 +164,7 @@ class _Search:
             used |= 1 << i
         else:
             done |= 1 << i
-        if self._was_met(done, used, state):
+        if self._was_visited(done, used, state):
             return False
         self._take(i, state, done, used, forced=False)
         return True
@@ -181,8 +179,8 @@ class _Search:
                     self._take(node, self._state, self._done | 1 << node, self._used, forced=True)
             node = self._next[node]
 
-    def _was_met(self, done: int, used: int, state: Hashable) -> bool:
-        met = self._met.setdefault((done, state), [])
+    def _was_visited(self, done: int, used: int, state: Hashable) -> bool:
+        met = self._visited.setdefault((done, state), [])
         if any(not before & ~used for before in met):
             return True
         met.append(used)
@@ -193,19 +191,19 @@ class _Search:
         self._state, self._done, self._used = state, done, used
         if not self._optional[i]:
             self._left -= 1
-            self._lift(self._n + i)
-        self._lift(i)
+            self._unlink(self._n + i)
+        self._unlink(i)
 
-    def _take_back(self) -> int | None:
-        """Take back the last choice and what was forced after it. The operation, or None at the start."""
+    def _backtrack(self) -> int | None:
+        """Undo the last choice and the forced moves after it. Returns its operation, or None if there is none."""
         while self._placed:
             i, self._state, forced = self._placed.pop()
-            self._put_back(i)
+            self._relink(i)
             if self._optional[i]:
                 self._used ^= 1 << i
             else:
                 self._left += 1
-                self._put_back(self._n + i)
+                self._relink(self._n + i)
                 self._done ^= 1 << i
             if not forced:
                 return i
@@ -213,18 +211,18 @@ class _Search:
 
     # -- the list ----------------------------------------------------------------------------------
 
-    def _lift(self, node: int) -> None:
-        """Take a node out. It keeps its neighbours, so that :meth:`_put_back`, in reverse order, puts it back."""
+    def _unlink(self, node: int) -> None:
+        """Unlink a node. It keeps its pointers, so :meth:`_relink` can restore nodes in reverse order."""
         before, after = self._previous[node], self._next[node]
         self._next[before], self._previous[after] = after, before
 
-    def _put_back(self, node: int) -> None:
+    def _relink(self, node: int) -> None:
         self._next[self._previous[node]] = self._previous[self._next[node]] = node
 
 
 def _own_order(operations: Sequence[Operation]) -> list[int]:
-    """By operation, a bit for the one that must come before it although their times do not say so: the
-    one that the same process had ended at the very moment when it began this one."""
+    """For each operation, the bit of its process's previous one if that returned exactly when this one was invoked.
+    Timestamps alone would make the two concurrent."""
     after = [0] * len(operations)
     latest: dict[int | str, int] = {}
     for i in sorted(range(len(operations)), key=lambda i: own_order(operations[i])):
@@ -241,12 +239,12 @@ def _own_order(operations: Sequence[Operation]) -> list[int]:
 
 
 def _twins(operations: Sequence[Operation], after: Sequence[int]) -> list[int]:
-    """By unknown outcome, a bit for the one before it in time that asks for exactly the same."""
+    """For each unknown operation, the bit of the previous identical one."""
     twins = [0] * len(operations)
     latest: dict[tuple[str, object], int] = {}
     for i in sorted(range(len(operations)), key=lambda i: operations[i].invoke):
         operation = operations[i]
-        # One that has to wait for another by its own order must not hold up its twin.
+        # An operation that waits for its process's previous one must not block its twin.
         if operation.status is not Status.INFO or after[i]:
             continue
         asked = (operation.op, operation.value)

@@ -1,12 +1,10 @@
-"""What a log says of operations whose clients never heard the end of them.
+"""Resolves unknown outcomes from the committed log.
 
-An unknown outcome excuses too much: a read of the value that such a write *might* have left is legal
-for ever after, so a few of them at one busy key hide a lost or a stale value. Whoever recorded the
-history often has the committed log as well, and the log knows.
+A write with an unknown outcome justifies a later read of its value, so a few of them on a busy key can hide a lost
+update or a stale read.
 
-``committed`` says of operations, by their identity, at which position of the log each stands; None
-says that it stands nowhere and never will (the log is complete to the end of the history). An
-identity that is not in it at all (reads, as a rule) is not spoken of.
+``committed`` maps an operation's identity to its log position, or to None if it was never committed (the log must cover
+the whole history). Operations missing from the mapping, usually reads, are left unchanged.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from typing import Any, NamedTuple
 from .operation import Operation, Status, describe, identity_of
 
 Committed = Mapping[Any, int | None]
-"""By identity, which may be anything that has a hash."""
+"""Keyed by any hashable identity."""
 IdentityOf = Callable[[Operation], Hashable]
 
 
@@ -28,15 +26,13 @@ def settle(
     committed: Committed,
     identity: IdentityOf = identity_of,
 ) -> list[Operation]:
-    """``history``, in its order, with each INFO that ``committed`` speaks of as FAIL or DONE, and with the
-    positions of all that stand in the log.
+    """Return ``history`` with log positions added, and each INFO in ``committed`` turned into FAIL or DONE.
 
-    A log takes effect in the order of its positions, over all keys. So a DONE has times as well: not before
-    any operation of a lower position was invoked, and not after any of a higher one had returned. (Where the
-    log and the clients' times contradict each other, it keeps its own; :func:`contradictions` tells.)
+    The log orders operations across keys, so a DONE takes effect after every earlier entry was invoked and before any
+    later entry returned. If those bounds conflict it keeps its own times; :func:`contradictions` reports that.
 
-    ``identity`` gives the key in ``committed`` for an operation; unless it is given, that is
-    ``(process, key, invoke)``. Raises ValueError if two operations share a position.
+    ``identity`` returns an operation's key in ``committed``, by default ``(process, key, invoke)``. Raises ValueError
+    if two operations share a position.
     """
     order = _order(history, committed, identity)
     starts = list(accumulate((history[place].invoke for _, place in order), max))
@@ -59,15 +55,15 @@ def settle(
 
 
 class Contradiction(StrEnum):
-    """In what a history and the log can contradict each other."""
+    """The ways in which a history can contradict the log."""
 
-    LOST = "acknowledged, and not in the log"
-    DENIED = "refused for certain, and in the log"
+    LOST = "acknowledged but not in the log"
+    DENIED = "definitely rejected but in the log"
     DISORDER = "before the other in time, and after it in the log"
 
 
 class Disagreement(NamedTuple):
-    """One operation of which client and log say different things: a fault, whatever a checker says."""
+    """An operation on which client and log disagree. This is a bug even if the history is linearizable."""
 
     about: Contradiction
     operation: Operation
@@ -84,8 +80,8 @@ def contradictions(
     committed: Committed,
     identity: IdentityOf = identity_of,
 ) -> list[Disagreement]:
-    """Where ``history``, as it was recorded, and ``committed`` cannot both be true; of each operation at most
-    one DISORDER. Arguments and errors as with :func:`settle`."""
+    """Compare the recorded history with the log, reporting at most one DISORDER per operation. Arguments and errors are
+    those of :func:`settle`."""
     found = []
     for operation in history:
         name = identity(operation)
@@ -106,7 +102,7 @@ def contradictions(
 
 
 def _order(history: Sequence[Operation], committed: Committed, identity: IdentityOf) -> list[tuple[int, int]]:
-    """Position and place in the history of all that stands in the log, by position."""
+    """Sorted (log position, history index) pairs of the committed operations."""
     order = []
     for place, operation in enumerate(history):
         position = committed.get(identity(operation))
@@ -120,7 +116,7 @@ def _order(history: Sequence[Operation], committed: Committed, identity: Identit
 
 
 def _end(operation: Operation) -> int | None:
-    """When it had certainly taken effect, as far as its client knows."""
+    """The time by which the operation is known to have taken effect."""
     return operation.return_ if operation.status in (Status.OK, Status.DONE) else None
 
 

@@ -18,13 +18,13 @@ class Problem(NamedTuple):
 
 
 def problems(history: Sequence[Operation], model: Model) -> list[Problem]:
-    """All that is wrong with ``history`` as one of ``model``, in its order."""
+    """The operations of ``history`` that are invalid for ``model``."""
     found = []
     for place, operation in enumerate(history):
         text = _problem(operation, model)
         if text:
             found.append(Problem(place, text))
-    return found or [*_overlaps(history), *_crowded(history)]
+    return found or [*_overlaps(history), *_shared_positions(history)]
 
 
 def _problem(operation: Operation, model: Model) -> str:
@@ -34,7 +34,7 @@ def _problem(operation: Operation, model: Model) -> str:
         )
     if operation.return_ is None:
         if operation.status is Status.OK:
-            return "is ok and does not return"
+            return "has status ok but no return time"
     elif operation.return_ < operation.invoke and operation.status is not Status.INFO:
         return f"returns at {operation.return_}, before it is invoked at {operation.invoke}"
     try:
@@ -44,13 +44,13 @@ def _problem(operation: Operation, model: Model) -> str:
     return model.complaint(operation)
 
 
-def _crowded(history: Sequence[Operation]) -> Iterator[Problem]:
+def _shared_positions(history: Sequence[Operation]) -> Iterator[Problem]:
     """A position of a log holds one operation."""
     held: dict[int, int] = {}
     for place, operation in enumerate(history):
         if operation.position is not None and held.setdefault(operation.position, place) != place:
             other = describe(history[held[operation.position]])
-            yield Problem(place, f"position {operation.position} holds another one: {other}")
+            yield Problem(place, f"position {operation.position} is already taken by: {other}")
 
 
 def _overlaps(history: Sequence[Operation]) -> Iterator[Problem]:

@@ -1,7 +1,7 @@
-"""JSON values made comparable: hashable, and different where JSON says that they differ.
+"""Converts JSON values to hashable ones with JSON's equality.
 
-To Python ``True == 1``, a list has no hash, and a tuple of pairs may equal one that was never an
-object. A state that mixes these up would explain answers that nobody can have given.
+In Python ``True == 1``, lists are unhashable, and a tuple of pairs could be an array or an object. Confusing these
+would accept impossible results.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from .operation import ApplyValue, CasValue, Operation
 
 
 class Truth(Enum):
-    """JSON's true and false, which are no numbers."""
+    """JSON booleans, distinct from 0 and 1."""
 
     FALSE = "false"
     TRUE = "true"
 
 
 def frozen(value: object) -> Hashable:
-    """``value`` as a hashable: arrays become tuples, objects frozensets of pairs, truths :class:`Truth`.
+    """Convert arrays to tuples, objects to frozensets of pairs and booleans to :class:`Truth`.
 
-    Raises TypeError for what is no JSON value and has no hash of its own.
+    Raises TypeError for any other unhashable value.
     """
     if isinstance(value, bool):
         return Truth.TRUE if value else Truth.FALSE
@@ -31,7 +31,7 @@ def frozen(value: object) -> Hashable:
     if isinstance(value, dict):
         return frozenset((name, frozen(item)) for name, item in value.items())
     if not isinstance(value, Hashable):
-        raise TypeError(f"{type(value).__name__} is no JSON value")
+        raise TypeError(f"{type(value).__name__} is not a JSON value")
     hash(value)
     return value
 
@@ -47,7 +47,7 @@ def freeze(operation: Operation) -> Operation:
 
 
 def thawed(value: object) -> object:
-    """A frozen value as it may be printed; the inverse of :func:`frozen` as far as a reader can see."""
+    """The inverse of :func:`frozen`, for display."""
     if isinstance(value, Truth):
         return value is Truth.TRUE
     if isinstance(value, tuple):

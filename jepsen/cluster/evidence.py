@@ -1,4 +1,4 @@
-"""What is left when every process has ended, as values: the cluster's log, and what each resource wrote down itself."""
+"""Reads the cluster's log and each resource's own records after all nodes have stopped."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .workload import DATABASE, FILE
 
 
 class EffectRow(NamedTuple):
-    """A row of an application's own table, which has no unique key: what really took effect."""
+    """A row of the application's table, which has no unique key and so shows duplicates."""
 
     operation_id: str
     lane: str
@@ -39,7 +39,7 @@ class EffectRow(NamedTuple):
 
 
 class KeyedCall(NamedTuple):
-    """A call that an API has answered, as it wrote it down."""
+    """A call from the keyed API's own log."""
 
     time_ns: int
     operation_id: str
@@ -51,12 +51,12 @@ class KeyedCall(NamedTuple):
     holder: str
     replayed: bool
     result: bytes
-    """As an outcome of the log would have it."""
+    """Encoded as in the log's outcome entries."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResourceRecord:
-    """One resource. Of a fenced one ``effects`` and ``ledger``, of a keyed one ``calls``; each in its own order."""
+    """``effects`` and ``ledger`` of a fenced resource, or ``calls`` of a keyed one, in the resource's order."""
 
     name: str
     guarantee: Guarantee
@@ -66,12 +66,12 @@ class ResourceRecord:
 
 
 class FenceSample(NamedTuple):
-    """The fence of a resource as it was read while the run went on."""
+    """A resource's fence, sampled during the run."""
 
     resource: str
     token: FencingToken
     at_least: FencingToken
-    """What a leader had said, before it was read, to be active with there."""
+    """The token that a leader had reported as active before the sample."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +81,11 @@ class Evidence:
     answers: dict[str, tuple[str, bytes]]
     """By operation id: state and result, as the client was told."""
     entries: list[Entry]
-    """Committed, from the first on."""
+    """All committed entries."""
     disagreements: list[str]
-    """Of the nodes' logs about them."""
+    """Where the nodes' logs disagree on those entries."""
     leaders: dict[int, list[str]]
-    """By term: the nodes that wrote down that they lead it."""
+    """By term: the nodes that logged becoming leader."""
     incarnations: dict[str, int]
     """By node."""
     resources: dict[str, ResourceRecord]
@@ -101,7 +101,7 @@ async def gather(
     database_url: str,
     calls: Path,
 ) -> Evidence:
-    """Read everything of a cluster whose processes have ended. Nothing is written."""
+    """Collect the evidence from a stopped cluster. Read-only."""
     entries, disagreements = committed_entries({node: read_log(cluster.data_path(node)) for node in cluster.nodes})
     file = cluster.folder / f"{FILE}.db"
     records = [
@@ -153,7 +153,7 @@ async def _database_effects(url: str) -> list[EffectRow]:
 
 
 def file_fence(path: Path) -> FencingToken:
-    """The fence as it stands in the file now; 0.0 for none. The whole ledger is read in the end only: it grows."""
+    """The current fence, or 0.0. Cheaper than reading the whole ledger."""
     with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as connection:
         row = connection.execute("SELECT incarnation, term FROM fencepost_fence WHERE resource = ?", (FILE,)).fetchone()
     return FencingToken(*(row or (0, 0)))
@@ -193,7 +193,7 @@ def keyed_call(row: Mapping[str, Any]) -> KeyedCall:
 
 
 def same_result(one: bytes, other: bytes) -> bool:
-    """Whether two results say the same: JSON by value, for its spaces say nothing."""
+    """Compare results, by value if they are JSON."""
     if one == other:
         return True
     try:

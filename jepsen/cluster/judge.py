@@ -62,9 +62,9 @@ def judge(evidence: Evidence) -> Verdict:
             verdict.found(F5, f"term {term} was led by {' and '.join(sorted(set(nodes)))}")
     properties = [kind(recorded.ledger) for kind in RESOURCE_PROPERTIES]
     for name in evidence.resources:
-        _look(verdict, recorded, name, properties)
+        _check_calls(verdict, recorded, name, properties)
     for each in properties:
-        _told(verdict, each.finished)
+        _check(verdict, each.finished)
     operations = recorded.ledger.reference.at_end().machine.operations
     _once(verdict, evidence, operations)
     for record in evidence.resources.values():
@@ -77,7 +77,7 @@ def judge(evidence: Evidence) -> Verdict:
     return verdict
 
 
-def _look(verdict: Verdict, recorded: Recorded, name: str, properties: list[Property]) -> None:
+def _check_calls(verdict: Verdict, recorded: Recorded, name: str, properties: list[Property]) -> None:
     """Show every call of a resource to every property, and count."""
     resource = recorded.resources[name]
     outside = cast("OutsideResource", resource)
@@ -87,7 +87,7 @@ def _look(verdict: Verdict, recorded: Recorded, name: str, properties: list[Prop
     highest = FencingToken(0, 0)
     for call in recorded.calls(name):
         for each in properties:
-            _told(verdict, each.called, call, outside)
+            _check(verdict, each.called, call, outside)
         figures["effects"] += sum(1 for _ in effects_of(call))
         figures["claims"] += call.kind == "claim"
         figures["stale_refusals"] += call.decision == "STALE_LEADER"
@@ -96,14 +96,14 @@ def _look(verdict: Verdict, recorded: Recorded, name: str, properties: list[Prop
         highest = max(highest, call.token)
 
 
-def _told(verdict: Verdict, look: Callable[..., None], *arguments: object) -> None:
+def _check(verdict: Verdict, look: Callable[..., None], *arguments: object) -> None:
     try:
         look(*arguments)
     except PropertyViolated as violated:
         verdict.found(violated.property_name, str(violated).partition(": ")[2])
 
 
-# -- what the properties do not ask ------------------------------------------------------------------
+# -- checks beyond the shared properties -------------------------------------------------------------
 
 
 def _once(verdict: Verdict, evidence: Evidence, operations: Mapping[str, Operation]) -> None:

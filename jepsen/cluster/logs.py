@@ -9,11 +9,10 @@ from ...storage.recovery import Recovered
 
 
 def committed_index(logs: Mapping[str, Recovered]) -> int:
-    """Up to where the logs of **all** voters prove that entries are committed, with every process ended.
+    """The highest index that the logs of **all** stopped voters prove committed.
 
-    A recorded commit index is one proof. The other: an entry of the highest term that any log holds,
-    found on a majority. Nobody without it can win an election any more, because each of that majority
-    has a log that is more up to date (Raft thesis section 3.6.1).
+    Either a log records it as the commit index, or a majority holds that entry and it has the highest term of any log.
+    A candidate without such an entry cannot win an election (Raft thesis section 3.6.1).
     """
     proven = max(log.commit_index for log in logs.values())
     highest = max(log.last_term for log in logs.values())
@@ -23,9 +22,9 @@ def committed_index(logs: Mapping[str, Recovered]) -> int:
 
 
 def committed_entries(logs: Mapping[str, Recovered]) -> tuple[list[Entry], list[str]]:
-    """The committed entries, and every disagreement of the logs about them, one sentence each.
+    """The committed entries, and a message for each log that disagrees with them.
 
-    A log may begin behind a snapshot: what it gave up is committed, and taken from those that still have it.
+    Entries that one log has compacted are taken from the others.
     """
     index = committed_index(logs)
     # The most up-to-date log holds every committed entry (Raft thesis section 3.6.3).

@@ -1,8 +1,7 @@
-"""What was recorded, in the form in which the properties of ``jepsen/invariants`` look at a simulated world.
+"""Presents a real run's records as a simulated world, so that ``jepsen/invariants`` can check them.
 
-A resource's calls are put together from its own records: its effects from the application's table; which token each
-came with and what it was answered from the fence's tables, refusals and claims from there as well. They are in the
-order in which the resource decided: effects and claims by its own counters, refusals between two claims by the time.
+Calls are reconstructed from each resource's own records: effects from the application's table, and tokens, results,
+refusals and claims from the fence tables. Effects and claims are ordered by the resource's counters, refusals by time.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ ACCEPTED = "accepted"
 
 
 class RecordedResource:
-    """Of ``sim.resource.OutsideResource`` what the properties look at. ``store`` is as it was left."""
+    """The part of ``sim.resource.OutsideResource`` that the properties use. ``store`` is the final state."""
 
     def __init__(self, record: ResourceRecord) -> None:
         self.name = record.name
@@ -44,11 +43,11 @@ class RecordedResource:
         self.store.fences = {fence.resource: fence for fence in record.ledger.fences}
         self.inner = SimpleNamespace(effects=frozenset(EFFECTS))
         self.events: list[tuple[int, str]] = []
-        """None of them is ever put back to a backup here."""
+        """Empty, because real runs never restore a resource from a backup."""
 
 
 class Recorded:
-    """The whole of the evidence. ``ledger`` is what the properties are made with."""
+    """The evidence of one run. Properties are constructed from ``ledger``."""
 
     def __init__(self, evidence: Evidence) -> None:
         self.evidence = evidence
@@ -61,7 +60,7 @@ class Recorded:
             name: cast("ObservedNode", _node(number)) for name, number in evidence.incarnations.items()
         }
         self.holders: dict[tuple[str, FencingToken], str] = {}
-        """By resource and token: who was activated there, by the log."""
+        """The holder that the log activated, by resource and token."""
         self.successes: dict[int, list[tuple[FencingToken, OutcomeRow]]] = defaultdict(list)
         """By the index of the command."""
         self._read_log()
@@ -103,7 +102,7 @@ class Recorded:
         def claim() -> Iterator[ResourceCall]:
             nonlocal highest
             made = claims.popleft()
-            # What was refused before this claim, and what was recognised under the token before it.
+            # First the refusals before this claim, and the duplicates under the previous token.
             while refusals and _precedes(refusals[0], made):
                 yield _refusal(record.name, refusals.popleft())
             if highest is not None:
@@ -113,7 +112,7 @@ class Recorded:
 
         for effect in record.effects:
             known = noted[effect.operation_id]
-            # The second effect of an operation is one more call of the same kind, if nothing else is known of it.
+            # A duplicate effect without its own ledger row reuses the previous row.
             first = (known.popleft() if len(known) > 1 else known[0]) if known else None
             while claims and first and claims[0].accepted_before < first.accepted:
                 yield from claim()
@@ -128,7 +127,7 @@ class Recorded:
 
     def _effect(self, name: str, effect: EffectRow, operation: AcceptedOperation | None) -> ResourceCall:
         if operation is None:
-            # Beside the fence: nobody knows with which token. F5 says so.
+            # The effect bypassed the fence, so its token is unknown. TokenElected reports this.
             return _call(name, FencingToken(0, 0), "", (_attempt(effect, 0, b"", b"", replayed=False),), 0)
         attempt = _attempt(effect, operation.attempt, operation.digest, operation.result, replayed=False)
         return _call(name, operation.token, operation.holder, (attempt,), operation.applied_ns)
@@ -136,10 +135,9 @@ class Recorded:
     def _repeats(
         self, record: ResourceRecord, noted: dict[str, deque[AcceptedOperation]]
     ) -> tuple[dict[FencingToken, list[ResourceCall]], dict[str, list[ResourceCall]]]:
-        """Attempts that succeeded by the log, and had been accepted before under another token: by their own token.
+        """Successful retries of operations that the resource had already accepted, by the retry's token.
 
-        Apart, by operation id: those whose own token is lower than the one before. They were let in when a higher one
-        had been, and that was behind what they repeat.
+        Retries with a lower token than the original are returned separately, by operation id, to be placed after it.
         """
         found: defaultdict[FencingToken, list[ResourceCall]] = defaultdict(list)
         late: defaultdict[str, list[ResourceCall]] = defaultdict(list)

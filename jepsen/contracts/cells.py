@@ -19,12 +19,12 @@ class Cell:
     title: str
     play: Play
     promised_by: frozenset[Guarantee]
-    of_a_claim: str = ""
+    needs_claim: str = ""
     """Why the cell needs a claim hook; empty if it does not."""
-    beyond_a_handler: str = ""
+    needs_resource: str = ""
     """Why no handler can promise the cell; empty if one can."""
-    of_a_query: bool = False
-    of_lanes: bool = False
+    needs_query: bool = False
+    needs_lanes: bool = False
     steps: bool = False
     """The cell runs once per step; ``name@7`` selects one."""
 
@@ -41,7 +41,7 @@ CELLS = (
     Cell("other-payload", "another payload under the same id", repeats.other_payload, DEDUPED),
     Cell("lost-outcome", "the outcome is lost, and each leader retries", repeats.lost_outcome, DEDUPED),
     Cell("lost-answer", "the response is lost", faults.lost_answer, ALL),
-    Cell("out-of-order", "a lane rejects an older index", repeats.out_of_order, FENCED, of_lanes=True),
+    Cell("out-of-order", "a lane rejects an older index", repeats.out_of_order, FENCED, needs_lanes=True),
     Cell("stale-after-newer", "a stale write after a newer one", fence.stale_after_newer, FENCED),
     Cell("stale-asks", "a stale leader is refused even for a completed operation", fence.stale_asks, FENCED),
     Cell("stale-repeats", "a stale leader repeats a completed operation", fence.stale_repeats, DEDUPED),
@@ -54,7 +54,7 @@ CELLS = (
         "restored from an old copy: claimed again before use",
         fence.old_copy,
         FENCED,
-        beyond_a_handler=NO_COPY,
+        needs_resource=NO_COPY,
     ),
     Cell("crash-before", "a crash before the effect", partial(interruptions.crash, after=False), DEDUPED, steps=True),
     Cell("crash-after", "a crash after the effect", partial(interruptions.crash, after=True), DEDUPED, steps=True),
@@ -78,16 +78,16 @@ CELLS = (
         "an abandoned attempt wakes after its lane has advanced",
         interruptions.hung_in_lane,
         FENCED,
-        of_lanes=True,
+        needs_lanes=True,
         steps=True,
     ),
-    Cell("query", "the query reports exactly what was applied", faults.query, ALL, of_a_query=True),
+    Cell("query", "the query reports exactly what was applied", faults.query, ALL, needs_query=True),
     Cell(
         "query-after-crash",
         "the query is right after a crash at any step",
         interruptions.query_after_crash,
         ALL,
-        of_a_query=True,
+        needs_query=True,
         steps=True,
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .node import Word
+from .node import Status
 from .stage import DEDUPED, FENCED, Findings, Setting, token
 
 
@@ -12,11 +12,11 @@ def stale_after_newer(setting: Setting, findings: Findings) -> None:
         stage.done(old, 1, "a")
         stage.done(new, 2, "b", 2)
         late = stage.run(old, 1, "c", 3)
-        findings.expect_word(FENCED, late, "token 1.1 after 1.2", Word.STALE)
+        findings.expect_status(FENCED, late, "token 1.1 after 1.2", Status.STALE)
         stage.done(new, 3, "d", 4)
         # Catches a fence that stops rising after its first writes.
         between = stage.run(old, 2, "e", 5)
-        findings.expect_word(FENCED, between, "token 1.2 after 1.3", Word.STALE)
+        findings.expect_status(FENCED, between, "token 1.2 after 1.3", Status.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a", "b", "d"])
 
 
@@ -26,8 +26,8 @@ def stale_asks(setting: Setting, findings: Findings) -> None:
         old, new = stage.node(), stage.node()
         stage.done(old, 1, "a")
         stage.done(new, 2, "b", 2)
-        findings.expect_word(FENCED, stage.run(old, 1, "a"), "a stale leader that asks about a", Word.STALE)
-        findings.expect_word(FENCED, stage.run(old, 1, "b", 2), "a stale leader that asks about b", Word.STALE)
+        findings.expect_status(FENCED, stage.run(old, 1, "a"), "a stale leader that asks about a", Status.STALE)
+        findings.expect_status(FENCED, stage.run(old, 1, "b", 2), "a stale leader that asks about b", Status.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a", "b"])
 
 
@@ -46,10 +46,10 @@ def incarnation(setting: Setting, findings: Findings) -> None:
     with setting.stage() as stage:
         before, after = stage.node(), stage.node()
         stage.done(before, 9, "a")
-        said = after.execute(token(1, 2), "n1", stage.attempt("b", 2))
-        findings.expect_word(FENCED, said, "token 2.1 after 1.9", Word.DONE)
+        reply = after.execute(token(1, 2), "n1", stage.attempt("b", 2))
+        findings.expect_status(FENCED, reply, "token 2.1 after 1.9", Status.DONE)
         late = stage.run(before, 10, "c", 3)
-        findings.expect_word(FENCED, late, "token 1.10 after 2.1", Word.STALE)
+        findings.expect_status(FENCED, late, "token 1.10 after 2.1", Status.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a", "b"])
 
 
@@ -60,9 +60,9 @@ def claim_then_stale(setting: Setting, findings: Findings) -> None:
         stage.done(old, 1, "a")
         stage.claim(new, 2)
         late = stage.run(old, 1, "b", 2)
-        findings.expect_word(FENCED, late, "token 1.1 after the claim of 1.2", Word.STALE)
+        findings.expect_status(FENCED, late, "token 1.1 after the claim of 1.2", Status.STALE)
         again = old.claim(token(1), "n1")
-        findings.expect_word(FENCED, again, "the claim of 1.1 after that of 1.2", Word.STALE)
+        findings.expect_status(FENCED, again, "the claim of 1.1 after that of 1.2", Status.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a"])
 
 
@@ -70,9 +70,9 @@ def equal_token(setting: Setting, findings: Findings) -> None:
     with setting.stage() as stage:
         mine, other = stage.node(), stage.node()
         stage.claim(mine, 4, "n1")
-        findings.expect_word(FENCED, other.claim(token(4), "n2"), "the claim of the other holder", Word.DUPLICATE)
-        said = stage.run(other, 4, "a", holder="n2")
-        findings.expect_word(FENCED, said, "the write of the other holder", Word.DUPLICATE)
+        findings.expect_status(FENCED, other.claim(token(4), "n2"), "the claim of the other holder", Status.DUPLICATE)
+        reply = stage.run(other, 4, "a", holder="n2")
+        findings.expect_status(FENCED, reply, "the write of the other holder", Status.DUPLICATE)
         stage.done(mine, 4, "b", 2, holder="n1")
         findings.expect_effects(FENCED, stage.effects(), ["b"])
 
@@ -84,9 +84,9 @@ def wrong_cluster(setting: Setting, findings: Findings) -> None:
         stage.claim(own, 5)
         for term in (1, 5, 9):
             claimed = foreign.claim(token(term), "n5")
-            findings.expect_word(FENCED, claimed, f"a foreign claim of 1.{term}", Word.WRONG_CLUSTER)
+            findings.expect_status(FENCED, claimed, f"a foreign claim of 1.{term}", Status.WRONG_CLUSTER)
             wrote = stage.run(foreign, term, "a", holder="n5")
-            findings.expect_word(FENCED, wrote, f"a foreign write under 1.{term}", Word.WRONG_CLUSTER)
+            findings.expect_status(FENCED, wrote, f"a foreign write under 1.{term}", Status.WRONG_CLUSTER)
         stage.done(own, 5, "b", 2)
         findings.expect_effects(FENCED, stage.effects(), ["b"])
 
@@ -103,11 +103,11 @@ def old_copy(setting: Setting, findings: Findings) -> None:
         stage.world.restore(copy)
         unclaimed = stage.run(new, 2, "c", 3)
         findings.expect(
-            unclaimed.word is not Word.DONE, FENCED, "the leader wrote to the old copy without claiming it again"
+            unclaimed.status is not Status.DONE, FENCED, "the leader wrote to the old copy without claiming it again"
         )
         findings.expect_effects(FENCED, stage.effects(), ["a"])
         stage.claim(new, 2)
         stage.done(new, 2, "d", 4)
         late = stage.run(old, 1, "e", 5)
-        findings.expect_word(FENCED, late, "the older leader, after the copy was claimed", Word.STALE)
+        findings.expect_status(FENCED, late, "the older leader, after the copy was claimed", Status.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a", "d"])

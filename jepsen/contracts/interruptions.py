@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from .node import Node, Said, Word
+from .frozen_call import Background, FrozenCall
+from .node import Node, Reply, Status
 from .scenes import Scene, each_step, steps_of
 from .stage import ALL, DEDUPED, FENCED, LANE, Findings, Setting, Stage, token
-from .standing import Aside, Standing
 from .steps import Ended
 from .world import NotShown
 
@@ -42,24 +42,24 @@ def _end(setting: Setting, findings: Findings, scene: Scene) -> bool:
         scene.old.stepper.wake(Ended if scene.old.stepper.may_end else None)
 
     # Staying frozen is equivalent to a crash, unless its locks block the successor.
-    standing = Standing(end, scene.call, scene.patience_s, setting.bound_s, if_needed=True)
-    said, late = standing.while_standing(lambda: _claim_and_run(scene.stage, scene.other, "a"))
-    if late.word is not Word.ENDED:
+    paused = FrozenCall(end, scene.call, scene.patience_s, setting.bound_s, if_needed=True)
+    replies, late = paused.while_frozen(lambda: _claim_and_run(scene.stage, scene.other, "a"))
+    if late.status is not Status.ENDED:
         return False
-    findings.expect(said[-1].word is Word.DONE, DEDUPED, f"the successor got {said[-1]}")
+    findings.expect(replies[-1].status is Status.DONE, DEDUPED, f"the successor got {replies[-1]}")
     findings.expect_once(DEDUPED, scene.stage.effects(), "a")
     return True
 
 
 def _took_effect(scene: Scene) -> bool:
     """Whether the frozen node's effect is visible. A blocked read means that it has not committed."""
-    seen = Aside(scene.stage.effects).wait(scene.patience_s)
+    seen = Background(scene.stage.effects).wait(scene.patience_s)
     return seen is not None and "a" in seen
 
 
 def _successor_repeats(stage: Stage, findings: Findings) -> None:
-    said = _claim_and_run(stage, stage.node(), "a")
-    findings.expect_word(DEDUPED, said[-1], "the successor", Word.DONE)
+    replies = _claim_and_run(stage, stage.node(), "a")
+    findings.expect_status(DEDUPED, replies[-1], "the successor", Status.DONE)
     findings.expect_once(DEDUPED, stage.effects(), "a")
 
 
@@ -75,55 +75,55 @@ def _crash_by_the_world(setting: Setting, findings: Findings, *, after: bool) ->
 
 
 def frozen(setting: Setting, findings: Findings) -> None:
-    def play(stage: Stage, new: Node, standing: Standing) -> None:
-        said, late = standing.while_standing(lambda: [*_claim_and_run(stage, new, "a"), stage.run(new, 2, "b", 2)])
-        for each, operation in zip(said[1:], ("a", "b"), strict=False):
-            findings.expect(each.word is Word.DONE, DEDUPED, f"the successor got {each} about {operation}")
+    def play(stage: Stage, new: Node, paused: FrozenCall) -> None:
+        replies, late = paused.while_frozen(lambda: [*_claim_and_run(stage, new, "a"), stage.run(new, 2, "b", 2)])
+        for each, operation in zip(replies[1:], ("a", "b"), strict=False):
+            findings.expect(each.status is Status.DONE, DEDUPED, f"the successor got {each} about {operation}")
         effects = stage.effects()
         findings.expect_once(DEDUPED, effects, "a", "b")
         _expect_truth(findings, late, effects)
 
-    _stand(setting, findings, play)
+    _freeze(setting, findings, play)
 
 
 def frozen_then_newer(setting: Setting, findings: Findings) -> None:
-    def play(stage: Stage, new: Node, standing: Standing) -> None:
-        said, late = standing.while_standing(lambda: _claim_and_run(stage, new, "b", 2))
-        findings.expect(said[-1].word is Word.DONE, FENCED, f"the successor got {said[-1]} about b")
+    def play(stage: Stage, new: Node, paused: FrozenCall) -> None:
+        replies, late = paused.while_frozen(lambda: _claim_and_run(stage, new, "b", 2))
+        findings.expect(replies[-1].status is Status.DONE, FENCED, f"the successor got {replies[-1]} about b")
         effects = stage.effects()
         # The deposed leader's effect must precede the successor's, or not happen.
         findings.expect_effects(FENCED, effects, ["b"], ["a", "b"])
         _expect_truth(findings, late, effects)
 
-    _stand(setting, findings, play)
+    _freeze(setting, findings, play)
 
 
 def hung(setting: Setting, findings: Findings) -> None:
-    def play(stage: Stage, same: Node, standing: Standing) -> None:
-        said, late = standing.while_standing(
+    def play(stage: Stage, same: Node, paused: FrozenCall) -> None:
+        replies, late = paused.while_frozen(
             lambda: [
                 stage.run(same, 1, "a", number=2, lane=LANE, holder="n1"),
                 stage.run(same, 1, "b", 2, lane=LANE, holder="n1"),
             ]
         )
-        for each, operation in zip(said, ("a", "b"), strict=True):
-            findings.expect(each.word is Word.DONE, DEDUPED, f"the next attempt got {each} about {operation}")
+        for each, operation in zip(replies, ("a", "b"), strict=True):
+            findings.expect(each.status is Status.DONE, DEDUPED, f"the next attempt got {each} about {operation}")
         effects = stage.effects()
         findings.expect_once(DEDUPED, effects, "a", "b")
         _expect_truth(findings, late, effects)
 
-    _stand(setting, findings, play, lane=LANE)
+    _freeze(setting, findings, play, lane=LANE)
 
 
 def hung_in_lane(setting: Setting, findings: Findings) -> None:
-    def play(stage: Stage, same: Node, standing: Standing) -> None:
-        said, late = standing.while_standing(lambda: [stage.run(same, 1, "b", 2, lane=LANE, holder="n1")])
-        findings.expect(said[-1].word is Word.DONE, FENCED, f"the lane's next operation got {said[-1]}")
+    def play(stage: Stage, same: Node, paused: FrozenCall) -> None:
+        replies, late = paused.while_frozen(lambda: [stage.run(same, 1, "b", 2, lane=LANE, holder="n1")])
+        findings.expect(replies[-1].status is Status.DONE, FENCED, f"the lane's next operation got {replies[-1]}")
         effects = stage.effects()
         findings.expect_effects(FENCED, effects, ["b"], ["a", "b"])
         _expect_truth(findings, late, effects)
 
-    _stand(setting, findings, play, lane=LANE)
+    _freeze(setting, findings, play, lane=LANE)
 
 
 def query_after_crash(setting: Setting, findings: Findings) -> None:
@@ -133,21 +133,21 @@ def query_after_crash(setting: Setting, findings: Findings) -> None:
         scene.old.stepper.wake(Ended)
         scene.call.wait(setting.bound_s)
         scene.stage.claim(scene.other, 2)
-        said = scene.other.query(scene.stage.attempt("a"))
+        reply = scene.other.query(scene.stage.attempt("a"))
         applied = "a" in scene.stage.effects()
-        expected = Word.DONE if applied else Word.FAILED
-        findings.expect_word(ALL, said, f"the query ({'' if applied else 'not '}applied)", expected)
+        expected = Status.DONE if applied else Status.FAILED
+        findings.expect_status(ALL, reply, f"the query ({'' if applied else 'not '}applied)", expected)
 
 
-def _expect_truth(findings: Findings, late: Said, effects: list[str]) -> None:
-    if late.word is Word.DONE:
+def _expect_truth(findings: Findings, late: Reply, effects: list[str]) -> None:
+    if late.status is Status.DONE:
         findings.expect("a" in effects, DEDUPED, "the frozen node got a success, but a was not applied")
 
 
-Play = Callable[[Stage, Node, Standing], None]
+Play = Callable[[Stage, Node, FrozenCall], None]
 
 
-def _stand(setting: Setting, findings: Findings, play: Play, *, lane: str = "") -> None:
+def _freeze(setting: Setting, findings: Findings, play: Play, *, lane: str = "") -> None:
     """Run ``play`` at each step, or once with ``World.frozen`` if the handler has no steps."""
     steps = steps_of(setting)
     if steps.number:
@@ -155,7 +155,7 @@ def _stand(setting: Setting, findings: Findings, play: Play, *, lane: str = "") 
             play(
                 scene.stage,
                 scene.other,
-                Standing(scene.old.stepper.wake, scene.call, scene.patience_s, setting.bound_s),
+                FrozenCall(scene.old.stepper.wake, scene.call, scene.patience_s, setting.bound_s),
             )
         return
     with setting.stage() as stage, ExitStack() as freezing:
@@ -164,8 +164,8 @@ def _stand(setting: Setting, findings: Findings, play: Play, *, lane: str = "") 
         wait_until_frozen = freezing.enter_context(stage.world.frozen())
         call = old.start(token(1), "n1", stage.attempt("a", lane=lane))
         wait_until_frozen()
-        play(stage, other, Standing(freezing.close, call, steps.patience_s, setting.bound_s))
+        play(stage, other, FrozenCall(freezing.close, call, steps.patience_s, setting.bound_s))
 
 
-def _claim_and_run(stage: Stage, node: Node, operation: str, index: int = 1) -> list[Said]:
+def _claim_and_run(stage: Stage, node: Node, operation: str, index: int = 1) -> list[Reply]:
     return [node.claim(token(2), "n2"), stage.run(node, 2, operation, index, number=2)]

@@ -28,7 +28,7 @@ from .world import ClaimedEffect, NodeHandle
 RESOURCE = "contract"
 
 
-class Word(StrEnum):
+class Status(StrEnum):
     """The outcome of a call."""
 
     DONE = "done"
@@ -42,24 +42,24 @@ class Word(StrEnum):
     SILENT = "no answer"
 
 
-class Said(NamedTuple):
-    word: Word
+class Reply(NamedTuple):
+    status: Status
     result: Any = b""
     why: str = ""
 
     def __str__(self) -> str:
-        return f"{self.word} ({self.why})" if self.why else f"{self.word}"
+        return f"{self.status} ({self.why})" if self.why else f"{self.status}"
 
 
-_FOUND = {Found.APPLIED: Word.DONE, Found.NOT_APPLIED: Word.FAILED, Found.UNKNOWN: Word.UNKNOWN}
+_FOUND = {Found.APPLIED: Status.DONE, Found.NOT_APPLIED: Status.FAILED, Found.UNKNOWN: Status.UNKNOWN}
 
 _STATUSES = {
-    AttemptStatus.SUCCEEDED: Word.DONE,
-    AttemptStatus.FAILED: Word.FAILED,
-    AttemptStatus.RETRY: Word.RETRY,
-    AttemptStatus.NOT_ATTEMPTED: Word.RETRY,
-    AttemptStatus.UNKNOWN: Word.UNKNOWN,
-    AttemptStatus.DOUBT: Word.UNKNOWN,
+    AttemptStatus.SUCCEEDED: Status.DONE,
+    AttemptStatus.FAILED: Status.FAILED,
+    AttemptStatus.RETRY: Status.RETRY,
+    AttemptStatus.NOT_ATTEMPTED: Status.RETRY,
+    AttemptStatus.UNKNOWN: Status.UNKNOWN,
+    AttemptStatus.DOUBT: Status.UNKNOWN,
 }
 
 
@@ -81,19 +81,19 @@ class Call:
     """A call running on a node's thread."""
 
     def __init__(self) -> None:
-        self._said: Future[Said] = Future()
+        self._said: Future[Reply] = Future()
         self.settled = threading.Event()
         """Set when the call finishes or the node freezes in it."""
 
-    def end(self, said: Said) -> None:
-        self._said.set_result(said)
+    def end(self, reply: Reply) -> None:
+        self._said.set_result(reply)
         self.settled.set()
 
-    def wait(self, bound_s: float) -> Said:
+    def wait(self, bound_s: float) -> Reply:
         try:
             return self._said.result(bound_s)
         except TimeoutError:
-            return Said(Word.SILENT, why=f"within {bound_s:g} s")
+            return Reply(Status.SILENT, why=f"within {bound_s:g} s")
 
 
 class Node:
@@ -104,7 +104,7 @@ class Node:
     ) -> None:
         self.stepper = stepper
         self.is_handler = False
-        self.hears_claims = True
+        self.forwards_claims = True
         """Whether claims reach the external system."""
         self._make = make
         self._effect = effect
@@ -115,13 +115,13 @@ class Node:
         self._thread = threading.Thread(target=self._live, name="contract-node", daemon=True)
         self._thread.start()
 
-    def open(self) -> Said:
+    def open(self) -> Reply:
         return self._start(self._open, threads_too=True).wait(self._bound_s)
 
-    def claim(self, token: FencingToken, holder: str) -> Said:
+    def claim(self, token: FencingToken, holder: str) -> Reply:
         return self._start(lambda: self._used().claim(token, holder)).wait(self._bound_s)
 
-    def execute(self, token: FencingToken, holder: str, attempt: Attempt) -> Said:
+    def execute(self, token: FencingToken, holder: str, attempt: Attempt) -> Reply:
         return self.start(token, holder, attempt).wait(self._bound_s)
 
     def start(self, token: FencingToken, holder: str, attempt: Attempt) -> Call:
@@ -132,7 +132,7 @@ class Node:
         self.stepper.arm(stop_before)
         return self._start(lambda: self._execute(token, holder, attempt), threads_too=True)
 
-    def query(self, attempt: Attempt) -> Said:
+    def query(self, attempt: Attempt) -> Reply:
         """DONE with the result if the operation was applied, FAILED if it was not."""
         return self._start(lambda: self._query(attempt)).wait(self._bound_s)
 
@@ -155,7 +155,7 @@ class Node:
         call = Call()
 
         def job(runner: asyncio.Runner) -> None:
-            call.end(_hear(runner, work))
+            call.end(_run_call(runner, work))
 
         if not threads_too:
             self._jobs.put(job)
@@ -178,10 +178,10 @@ class Node:
         resource = cast("Resource", handle)
         if self.is_handler:
             claimed = handle if isinstance(handle, ClaimedEffect) else None
-            self.hears_claims = claimed is not None
+            self.forwards_claims = claimed is not None
             handler = cast("PythonEffect | Handler", handle if claimed is None else claimed.effect)
             effect = handler if isinstance(handler, PythonEffect) else PythonEffect(handler, int(self._bound_s * 1e9))
-            hears = claimed is not None and self._guarantee is Guarantee.FENCED
+            forwards = claimed is not None and self._guarantee is Guarantee.FENCED
             resource = _Quiet(
                 RESOURCE,
                 {self._effect: effect},
@@ -189,7 +189,7 @@ class Node:
                 cluster_id="" if claimed is None else claimed.cluster_id,
                 allow_duplicates=True,
                 horizon_ns=0,
-                claim=claimed.claim if claimed is not None and hears else "",
+                claim=claimed.claim if claimed is not None and forwards else "",
             )
         self._resource = resource
         await resource.open()
@@ -203,16 +203,16 @@ class Node:
             raise AssertionError("the node is not open")
         return self._resource
 
-    async def _execute(self, token: FencingToken, holder: str, attempt: Attempt) -> Said:
+    async def _execute(self, token: FencingToken, holder: str, attempt: Attempt) -> Reply:
         (outcome,) = await self._used().execute(token, holder, [attempt])
-        return Said(_STATUSES[outcome.status], outcome.result, outcome.error)
+        return Reply(_STATUSES[outcome.status], outcome.result, outcome.error)
 
-    async def _query(self, attempt: Attempt) -> Said:
+    async def _query(self, attempt: Attempt) -> Reply:
         resource = self._used()
         if not isinstance(resource, QueryableResource):
-            return Said(Word.UNKNOWN, why="it has no query")
+            return Reply(Status.UNKNOWN, why="it has no query")
         answer = await resource.query(attempt)
-        return Said(_FOUND[answer.found], answer.result)
+        return Reply(_FOUND[answer.found], answer.result)
 
 
 def _release(error: BaseException) -> None:
@@ -224,27 +224,27 @@ def _release(error: BaseException) -> None:
         gc.collect()
 
 
-_REFUSALS: dict[type[FencepostError], Word] = {
-    StaleLeader: Word.STALE,
-    DuplicateGeneration: Word.DUPLICATE,
-    WrongCluster: Word.WRONG_CLUSTER,
+_REFUSALS: dict[type[FencepostError], Status] = {
+    StaleLeader: Status.STALE,
+    DuplicateGeneration: Status.DUPLICATE,
+    WrongCluster: Status.WRONG_CLUSTER,
 }
 
 
-def _hear(runner: asyncio.Runner, work: Callable[[], Coroutine[Any, Any, Any]]) -> Said:
+def _run_call(runner: asyncio.Runner, work: Callable[[], Coroutine[Any, Any, Any]]) -> Reply:
     try:
         found = runner.run(work())
     except Ended as error:
         _release(error)
-        return Said(Word.ENDED)
+        return Reply(Status.ENDED)
     except FencepostError as error:
-        for kind, word in _REFUSALS.items():
+        for kind, status in _REFUSALS.items():
             if isinstance(error, kind):
-                return Said(word, why=error.message)
-        word = Word.UNKNOWN if error.outcome is Outcome.UNKNOWN else Word.RETRY
-        return Said(word, why=error.message)
+                return Reply(status, why=error.message)
+        status = Status.UNKNOWN if error.outcome is Outcome.UNKNOWN else Status.RETRY
+        return Reply(status, why=error.message)
     except Exception as error:
         text = f"{type(error).__name__}: {error}"
         traceback.clear_frames(error.__traceback__)
-        return Said(Word.UNKNOWN, why=text)
-    return found if isinstance(found, Said) else Said(Word.DONE, found)
+        return Reply(Status.UNKNOWN, why=text)
+    return found if isinstance(found, Reply) else Reply(Status.DONE, found)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .node import Word
+from .node import Status
 from .stage import ALL, DEDUPED, FENCED, LANE, Findings, Setting
 from .world import NotShown
 
@@ -21,8 +21,8 @@ def refused(setting: Setting, findings: Findings) -> None:
         payload = stage.world.refused_payload
         if payload is None:
             raise NotShown("the world has no refused_payload")
-        said = stage.run(stage.node(), 1, "a", payload=payload)
-        findings.expect_word(ALL, said, "the leader", Word.FAILED)
+        reply = stage.run(stage.node(), 1, "a", payload=payload)
+        findings.expect_status(ALL, reply, "the leader", Status.FAILED)
         findings.expect_effects(ALL, stage.effects(), [])
 
 
@@ -32,7 +32,7 @@ def same_id_twice(setting: Setting, findings: Findings) -> None:
         first = stage.done(node, 1, "a")
         stage.done(node, 1, "b", 2)
         again = stage.run(node, 1, "a")
-        findings.expect_word(DEDUPED, again, "the second time", Word.DONE)
+        findings.expect_status(DEDUPED, again, "the second time", Status.DONE)
         findings.expect_effects(DEDUPED, stage.effects(), ["a", "b"])
         _expect_first_result(findings, first.result, again.result)
 
@@ -43,7 +43,7 @@ def two_leaders(setting: Setting, findings: Findings) -> None:
         first = stage.done(old, 1, "a")
         stage.claim(new, 2)
         again = stage.run(new, 2, "a", number=2)
-        findings.expect_word(DEDUPED, again, "the new leader", Word.DONE)
+        findings.expect_status(DEDUPED, again, "the new leader", Status.DONE)
         findings.expect_effects(DEDUPED, stage.effects(), ["a"])
         _expect_first_result(findings, first.result, again.result)
 
@@ -54,7 +54,7 @@ def two_attempts(setting: Setting, findings: Findings) -> None:
         stage.done(node, 1, "a", number=2)
         late = stage.run(node, 1, "a", number=1)
         # A superseded attempt may be refused as well: nobody waits for it.
-        findings.expect_word(DEDUPED, late, "the first attempt", Word.DONE, Word.FAILED)
+        findings.expect_status(DEDUPED, late, "the first attempt", Status.DONE, Status.FAILED)
         findings.expect_effects(DEDUPED, stage.effects(), ["a"])
 
 
@@ -63,7 +63,7 @@ def other_payload(setting: Setting, findings: Findings) -> None:
         node = stage.node()
         stage.done(node, 1, "a")
         other = stage.run(node, 1, "a", payload=stage.world.other_payload)
-        findings.expect_word(DEDUPED, other, "the other payload", Word.FAILED)
+        findings.expect_status(DEDUPED, other, "the other payload", Status.FAILED)
         findings.expect_effects(DEDUPED, stage.effects(), ["a"])
 
 
@@ -74,9 +74,9 @@ def lost_outcome(setting: Setting, findings: Findings) -> None:
         for term in (2, 3, 4):
             node = stage.node()
             stage.claim(node, term)
-            said = stage.run(node, term, "a", number=term)
-            findings.expect_word(DEDUPED, said, f"the leader of term {term}", Word.DONE)
-            _expect_first_result(findings, first.result, said.result)
+            reply = stage.run(node, term, "a", number=term)
+            findings.expect_status(DEDUPED, reply, f"the leader of term {term}", Status.DONE)
+            _expect_first_result(findings, first.result, reply.result)
         findings.expect_effects(DEDUPED, stage.effects(), ["a"])
 
 
@@ -85,7 +85,7 @@ def out_of_order(setting: Setting, findings: Findings) -> None:
         node = stage.node()
         stage.done(node, 1, "b", 7, lane=LANE)
         late = stage.run(node, 1, "a", 5, lane=LANE)
-        findings.expect_word(FENCED, late, "index 5 after index 7 of its lane", Word.FAILED)
+        findings.expect_status(FENCED, late, "index 5 after index 7 of its lane", Status.FAILED)
         stage.done(node, 1, "c", 6, lane=f"{LANE}-2")
         findings.expect_effects(FENCED, stage.effects(), ["b", "c"])
 

@@ -48,7 +48,7 @@ def effect_contract(
     reports = []
     for cell, step in chosen:
         limit = _limit(cell, node)
-        undeclared = (cell.of_a_query and not queryable) or (cell.of_lanes and not ordered)
+        undeclared = (cell.needs_query and not queryable) or (cell.needs_lanes and not ordered)
         promised = set(() if limit or undeclared else cell.promised_by)
         why_not = limit or _why_not(cell, declared)
         reports.append(_report(cell, declared, promised, why_not, replace(setting, only_step=step), call))
@@ -77,15 +77,15 @@ def _chosen(only: Iterable[str] | None) -> list[tuple[Cell, int]]:
 
 def _limit(cell: Cell, node: Node) -> str:
     """Why this kind of handle cannot promise the cell; empty if it can."""
-    if node.is_handler and cell.beyond_a_handler:
-        return cell.beyond_a_handler
-    return "" if node.hears_claims else cell.of_a_claim
+    if node.is_handler and cell.needs_resource:
+        return cell.needs_resource
+    return "" if node.forwards_claims else cell.needs_claim
 
 
 def _why_not(cell: Cell, declared: Guarantee) -> str:
     if declared not in cell.promised_by:
         return f"by {declared}"
-    return "no query is declared" if cell.of_a_query else "no lane order is declared"
+    return "no query is declared" if cell.needs_query else "no lane order is declared"
 
 
 def _report(

@@ -35,10 +35,10 @@ def steps_of(setting: Setting) -> Steps:
         node = stage.node()
         stage.claim(node, 1)
         began = time.monotonic()
-        said = node.start_and_stop(token(1), "n1", stage.attempt("a"), 0).wait(setting.bound_s)
+        reply = node.start_and_stop(token(1), "n1", stage.attempt("a"), 0).wait(setting.bound_s)
         took_s = time.monotonic() - began
         node.stepper.disarm()
-        require_done(said, "a")
+        require_done(reply, "a")
         return Steps(node.stepper.steps, min(setting.bound_s, max(setting.patience_s, 10 * took_s)))
 
 

@@ -14,7 +14,7 @@ from ...raft import values
 from ...raft.core.token import FencingToken
 from ...raft.outbox.codec import Command, digest
 from ...raft.ports import Attempt, Guarantee
-from .node import RESOURCE, Node, Said, Word
+from .node import RESOURCE, Node, Reply, Status
 from .steps import Files, Stepper
 from .world import NodeHandle, World
 
@@ -53,8 +53,8 @@ class Findings:
             times = list(effects).count(operation)
             self.expect(times == 1, guarantees, f"{operation} took effect {count(times)}: {shown(effects)}")
 
-    def expect_word(self, guarantees: frozenset[Guarantee], said: Said, who: str, *allowed: Word) -> None:
-        self.expect(said.word in allowed, guarantees, f"{who} got {said}, expected {' or '.join(allowed)}")
+    def expect_status(self, guarantees: frozenset[Guarantee], reply: Reply, who: str, *allowed: Status) -> None:
+        self.expect(reply.status in allowed, guarantees, f"{who} got {reply}, expected {' or '.join(allowed)}")
 
 
 def shown(effects: Sequence[str]) -> str:
@@ -107,9 +107,9 @@ class Stage:
             self._setting.bound_s,
         )
         self._after.callback(node.close)
-        said = node.open()
-        if said.word is not Word.DONE:
-            raise Broken(f"a node's handle could not be opened: {said}")
+        reply = node.open()
+        if reply.status is not Status.DONE:
+            raise Broken(f"a node's handle could not be opened: {reply}")
         return node
 
     def effects(self) -> list[str]:
@@ -127,23 +127,23 @@ class Stage:
         command = Command(operation, RESOURCE, self.world.effect, lane, data)
         return Attempt(operation, index, 1, self.world.effect, lane, data, digest(command), number)
 
-    def run(self, node: Node, term: int, operation: str, index: int = 1, *, holder: str = "", **rest: Any) -> Said:
+    def run(self, node: Node, term: int, operation: str, index: int = 1, *, holder: str = "", **rest: Any) -> Reply:
         attempt = self.attempt(operation, index, **rest)
         return node.execute(token(term), holder or f"n{term}", attempt)
 
-    def done(self, node: Node, term: int, operation: str, index: int = 1, *, holder: str = "", **rest: Any) -> Said:
+    def done(self, node: Node, term: int, operation: str, index: int = 1, *, holder: str = "", **rest: Any) -> Reply:
         """Run an attempt that must succeed. Raises :class:`Broken`."""
-        said = self.run(node, term, operation, index, holder=holder, **rest)
-        return require_done(said, f"{operation} under token {token(term)}")
+        reply = self.run(node, term, operation, index, holder=holder, **rest)
+        return require_done(reply, f"{operation} under token {token(term)}")
 
     def claim(self, node: Node, term: int, holder: str = "") -> None:
         require_done(node.claim(token(term), holder or f"n{term}"), f"the claim of token {token(term)}")
 
 
-def require_done(said: Said, what: str) -> Said:
-    if said.word is not Word.DONE:
-        raise Broken(f"{what} failed although no fault was injected: {said}")
-    return said
+def require_done(reply: Reply, what: str) -> Reply:
+    if reply.status is not Status.DONE:
+        raise Broken(f"{what} failed although no fault was injected: {reply}")
+    return reply
 
 
 async def _awaited(found: Any) -> Any:

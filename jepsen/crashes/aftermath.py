@@ -1,13 +1,13 @@
-"""Every disk that a crash can leave, between one operation and the next.
+"""The disk states that a crash between two operations can leave.
 
-* *kill*: everything that was written is there; the cache outlives the process.
-* *power*: only what was synced is there: bytes by a sync of their file, names by one of their directory.
-* *torn*: as kill, and of the last write only the first 0 bytes, 1, half, the last multiple of a sector, all
-  but one; what is missing is not there, or is there as zeros.
-* *torn power*: the same, but nothing else that was not synced is there.
-* *drop*: as kill, and one write or cut that was not synced is missing, though later ones are there.
-* *names*: as kill, and one name that was not synced is as it was: made, moved or removed for nothing.
-* *mixed*: of everything that was not synced, sectors, cuts and names, what chance leaves.
+* *kill*: all writes survive, because the page cache outlives the process.
+* *power*: only synced data survives. Contents need a sync of the file, names a sync of the directory.
+* *torn*: like kill, but the last write stops after 0 bytes, 1 byte, half, its last whole sector or all but one byte.
+  The rest is missing or zeroed.
+* *torn power*: like torn, and all other unsynced data is lost.
+* *drop*: like kill, but one unsynced write or truncation is lost while later ones survive.
+* *names*: like kill, but one unsynced create, rename or delete is undone.
+* *mixed*: a random subset of the unsynced sectors, truncations and names survives.
 """
 
 from __future__ import annotations

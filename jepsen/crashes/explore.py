@@ -1,4 +1,4 @@
-"""A life on a disk in memory, cut off between any two of its operations, and again while it recovers."""
+"""Crashes a workload on a simulated disk after every operation, and again during recovery."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..sim.disk import Image, SimDisk
 from ..sim.quiet import logging_to
 from .aftermath import aftermaths
 from .judge import Known, Opened, judge, known_after, leftovers, match, opened, refusal
-from .life import Life, little_in_advance
+from .life import Life, small_preallocation
 from .plan import FIRST_TIME_NS, State, Write, make_plan, written
 
 ROOT = Path("/data/n1")
@@ -23,24 +23,24 @@ PROBLEMS_KEPT = 20
 
 
 class Explored(NamedTuple):
-    """What was looked at. States are counted by the content of the whole disk."""
+    """Exploration counts. States are distinguished by the contents of the whole disk."""
 
     boundaries: int
     states: int
     judged: int
-    """States, each counted once more where it was left by another moment, of which more is expected."""
+    """Distinct pairs of a state and what had been acknowledged at the time."""
     kinds: Counter[str]
-    """Of the states that were judged, by the first word of how they came about."""
+    """Checked states, by kind of crash."""
     problems: list[str]
 
 
 class Explorer:
-    """One life after another. Nothing of it is left to chance: the same seeds, the same states."""
+    """Explores workloads deterministically."""
 
     def __init__(self, *, every: int = 1, again_every: int = 1, problems_max: int = PROBLEMS_KEPT) -> None:
-        """Look at every so many states after the first crash, and cut off the recovery of every so many of those.
+        """Check one in ``every`` crash states, and crash the recovery of one in ``again_every`` (0: never).
 
-        An ``again_every`` of 0 looks at no second crash. ``problems_max``: with so many, nothing more is looked at.
+        Stops after ``problems_max`` problems.
         """
         self._every = every
         self._again_every = again_every
@@ -56,7 +56,7 @@ class Explorer:
         return Explored(self._boundaries, len(self._contents), len(self._seen), self._kinds, self._problems)
 
     def live(self, seed: int, steps: int) -> None:
-        """Live one plan and judge what every crash of it leaves."""
+        """Run one plan and check all its crash states."""
         plan = make_plan(seed, steps)
         disk = SimDisk({"/data": None})
         acknowledged, instance_id, boundary = 0, "", 0
@@ -81,12 +81,12 @@ class Explorer:
                         self._recover(image, known, (seed, acknowledged), f"{place}: {kind}")
 
         disk.after_step = between
-        with _quiet(), little_in_advance():
+        with _quiet(), small_preallocation():
             Life(plan, disk, ROOT, acknowledge).run()
 
     def recover(self, image: Image, known: Known, place: str) -> None:
         """Recover from one state, and from every state that a crash of that recovery leaves."""
-        with _quiet(), little_in_advance():
+        with _quiet(), small_preallocation():
             self._recover(image, known, (0, 0), place)
 
     def _is_new(self, image: Image, moment: object, kind: str) -> bool:
@@ -101,10 +101,10 @@ class Explorer:
     def _tell(self, place: str, problems: list[str]) -> None:
         self._problems += [f"{place}: {problem}" for problem in problems][: self._problems_max - len(self._problems)]
 
-    # -- the recovery, and what a second crash leaves of it --------------------------------------------
+    # -- crashes during recovery -----------------------------------------------------------------------
 
     def _recover(self, image: Image, known: Known, moment: tuple[int, int], place: str) -> None:
-        """Open what is left, judge it, and write one thing more; cut off in between, judge that, too."""
+        """Recover, check the result and write once more. Also check crashes during those steps."""
         disk = SimDisk(image)
         expected = (known._replace(more_openings=1), "recovering")
 
@@ -128,7 +128,7 @@ class Explorer:
                 self._tell(place, problems)
                 if problems:
                     return
-                # What was found is what this process goes by: it must not be otherwise the next time.
+                # The process acts on the recovered state, so the next recovery must not lose it.
                 state = known.possible[number]._replace(opened=found.directory.boot)
                 after = probed(state)
                 expect((state, after), "probing")
@@ -145,7 +145,7 @@ def _quiet() -> AbstractContextManager[None]:
 
 
 def probed(state: State) -> State:
-    """The state behind one more write."""
+    """The state after one more write."""
     term = state.hard_state.term + 1
     index = state.last_index + 1
     row = Entry(index, term, EntryKind.OUTBOX, FIRST_TIME_NS + index, b"written after the crash")

@@ -26,7 +26,7 @@ from .plan import Plan, State, contents
 
 
 class Opened(NamedTuple):
-    """A node's files, opened by a judge."""
+    """A node's recovered stores."""
 
     directory: DataDirectory
     store: FileLogStore
@@ -43,11 +43,11 @@ class Known(NamedTuple):
     instance_id: str = ""
     """Empty until the first open is acknowledged."""
     more_openings: int = 0
-    """How many openings may have been cut off since."""
+    """How many interrupted opens may have happened since."""
 
 
 def known_after(plan: Plan, acknowledged: int, instance_id: str = "") -> Known:
-    """What is known when so many things of a plan have been acknowledged."""
+    """The expectation after ``acknowledged`` acknowledgements."""
     return Known(plan.states[acknowledged : plan.reach[acknowledged] + 1], instance_id)
 
 
@@ -114,7 +114,7 @@ def log_difference(found: Opened, state: State) -> str:
     if log.commit_index != state.commit_index:
         return f"the commit index is {log.commit_index}, not {state.commit_index}"
     if not state.base_index <= previous <= max(state.base_index, state.compact_to):
-        return f"it begins behind {previous}; reset to {state.base_index}, compacted up to {state.compact_to}"
+        return f"it begins after {previous}; reset to {state.base_index}, compacted up to {state.compact_to}"
     if log.previous_term != state.term_at(previous):
         return f"the term at {previous} is {log.previous_term}, not {state.term_at(previous)}"
     if tuple(found.entries) != state.entries[previous - state.base_index :]:
@@ -140,7 +140,7 @@ def _identity_difference(found: Opened, state: State, known: Known) -> str:
     if not state.opened + 1 <= directory.boot <= state.opened + 1 + known.more_openings:
         return f"it counts {directory.boot} openings, this one included; there were {state.opened} before"
     if directory.created and state.opened:
-        return "it was formatted anew"
+        return "it was reformatted"
     if known.instance_id and directory.instance_id != known.instance_id:
         return f"its instance id is {directory.instance_id}, not {known.instance_id}"
     if tuple(directory.known_instances().items()) != state.instances:

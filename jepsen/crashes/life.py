@@ -54,8 +54,8 @@ RESERVE_BYTES = 1024
 
 
 @contextmanager
-def little_in_advance() -> Iterator[None]:
-    """While it lasts, segments are written :data:`AHEAD_BYTES` in advance."""
+def small_preallocation() -> Iterator[None]:
+    """Temporarily reduce segment preallocation to :data:`AHEAD_BYTES`."""
     before = segments.AHEAD_BYTES, segments._ZEROS
     segments.AHEAD_BYTES, segments._ZEROS = AHEAD_BYTES, bytes(AHEAD_BYTES)
     try:
@@ -196,11 +196,10 @@ def open_directory(disk: Disk, root: Path, entropy: Callable[[int], bytes]) -> D
 # -- the resource -----------------------------------------------------------------------------------
 
 
-class _Alone(SqliteConnection):
-    """Keeps the index of its write-ahead log in its own memory and not in a mapped file.
+class _ExclusiveConnection(SqliteConnection):
+    """Keeps the WAL index on the heap instead of in a mapped file.
 
-    The index is not part of what a crash leaves: SQLite makes it anew from the log. Everything else
-    is written and synced as always.
+    SQLite rebuilds the index after a crash, so this does not change what is durable.
     """
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
@@ -220,7 +219,7 @@ class Resource:
         self._resource = SqliteResource(
             RESOURCE, path, effects, cluster_id=CLUSTER_ID, schema=SCHEMA, time_ns=lambda: 0
         )
-        self._resource._connection = _Alone(RESOURCE, path, schema=SCHEMA, busy_timeout_ms=0)
+        self._resource._connection = _ExclusiveConnection(RESOURCE, path, schema=SCHEMA, busy_timeout_ms=0)
 
     def __enter__(self) -> Resource:
         self._runner.run(self._resource.open())

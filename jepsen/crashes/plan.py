@@ -1,9 +1,7 @@
-"""The life of one node's files, decided by a seed: what is done, and what must be there behind each part of it.
+"""A seeded storage workload, with the expected state after each step. Does no I/O.
 
-It is the life of a member that leads in some terms and follows in others: entries come and are
-committed, some are deleted before they are; votes are cast; the log is given up behind snapshots that
-are taken, or goes on behind one that was received; commands are executed at a resource and their
-outcomes marked in the log. Nothing here touches a disk.
+It models a node that leads some terms and follows in others. It appends, commits and truncates entries, votes, takes
+and installs snapshots, compacts the log, and executes commands at a resource.
 """
 
 from __future__ import annotations
@@ -30,14 +28,14 @@ CHUNK_BYTES = 700
 
 
 class State(NamedTuple):
-    """What is there once so much has been acknowledged. Nothing of the log in it is trimmed, only reset."""
+    """The expected state after an acknowledgement. Compacted entries are kept; only a reset drops them."""
 
     opened: int = 0
     hard_state: HardState = HardState(0, "")
     base_index: int = 0
     base_term: int = 0
     entries: tuple[Entry, ...] = ()
-    """All behind ``base_index``, which only a reset moves."""
+    """The entries after ``base_index``, which only a reset moves."""
     commit_index: int = 0
     compact_to: int = 0
     snapshot: Snapshot | None = None
@@ -75,7 +73,7 @@ class Close(NamedTuple):
 
 
 class Seal(NamedTuple):
-    """A quiet second. Acknowledges nothing."""
+    """Seal the log, as after an idle second. Acknowledges nothing."""
 
 
 class Writes(NamedTuple):
@@ -85,7 +83,7 @@ class Writes(NamedTuple):
 
 
 class Take(NamedTuple):
-    """Write a snapshot of the own state."""
+    """Take a local snapshot."""
 
     label: Snapshot
 
@@ -127,7 +125,7 @@ class Plan(NamedTuple):
     states: tuple[State, ...]
     """By the number of acknowledgements."""
     reach: tuple[int, ...]
-    """By the number of acknowledgements: how many there may be once the step under way is done."""
+    """By the number of acknowledgements: their number once the current step completes."""
 
 
 def contents(label: Snapshot) -> bytes:
@@ -147,7 +145,7 @@ def labelled(last_index: int, last_term: int) -> Snapshot:
 
 
 def make_plan(seed: int, steps: int) -> Plan:
-    """A plan of so many steps, and a few more to end what was begun."""
+    """A plan of at least ``steps`` steps."""
     return _Planner(seed).plan(steps)
 
 
@@ -165,7 +163,7 @@ class _Planner:
 
     def plan(self, steps: int) -> Plan:
         self.step(Open(), self.now._replace(opened=1))
-        # So that a short life has something of everything, these come first, in any order.
+        # Every action runs early, in random order, so that short plans cover them all.
         acts: list[Callable[[], None]] = [
             self.follow, self.lead, self.vote, self.stray, self.take, self.lead, self.receive, self.remember,
             self.reopen, self.batch, self.break_off, self.seal,
@@ -198,13 +196,13 @@ class _Planner:
         return tuple(self.entry(index, term) for index in range(last + 1, last + 1 + count))
 
     def entry(self, index: int, term: int) -> Entry:
-        """Of no other index, term and moment: one that took its place is seen."""
+        """The contents are unique, so that a replaced entry is detected."""
         payload = b"%d" % len(self.steps) + b"x" * self.chance.choice((10, 200, 700))
         command = Command(f"op-{index}-{term}", RESOURCE, EFFECT, "", payload)
         return Entry(index, term, EntryKind.OUTBOX, FIRST_TIME_NS + index, encode(command))
 
     def follow(self) -> None:
-        """Entries come, and some are committed."""
+        """Append entries and commit some."""
         term = max(self.now.hard_state.term, 1)
         hard_state = HardState(term, "") if self.now.hard_state.term == 0 else None
         rows = self.made(self.chance.randint(1, 3), term)
@@ -254,7 +252,7 @@ class _Planner:
         return Attempt(name, entry.index, entry.term, EFFECT, "", b"{}", digest, 1)
 
     def take(self) -> None:
-        """A snapshot of what is committed, and the log given up behind it or a little before."""
+        """Snapshot the committed state, and compact the log up to it or slightly less."""
         now = self.now
         if now.commit_index > (now.snapshot.last_index if now.snapshot else 0):
             label = labelled(now.commit_index, now.term_at(now.commit_index))
@@ -265,7 +263,7 @@ class _Planner:
             self.follow()
 
     def receive(self) -> None:
-        """A snapshot that is ahead of all that is known to be committed, and the log behind it."""
+        """Install a snapshot beyond the commit index, and reset the log to it."""
         label = self.ahead()
         self.step(Receive(label), self.now._replace(snapshot=label))
         self.write(Write(reset=label, commit_index=label.last_index))
@@ -299,7 +297,7 @@ _LATER = (
 
 
 def written(state: State, write: Write) -> State:
-    """The state behind a write: truncation, reset, hard state, entries."""
+    """The state after a write: truncation, reset, hard state, entries."""
     base_index, base_term, entries = state.base_index, state.base_term, state.entries
     commit_index, compact_to = state.commit_index, max(state.compact_to, write.compact_to)
     if write.truncate_from:

@@ -1,7 +1,6 @@
-"""A life on a real disk, and the judgement of what a crash left of it; the two halves of a proof by others.
+"""Runs the workload and the recovery check on a real disk, for external crash-injection tools.
 
-The acknowledgements are lines. The first one says which plan is lived and stands for nothing that was
-done; of every other one, the number is how many things have become durable.
+The workload prints a line that identifies the plan, then one numbered line per acknowledgement.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from ..sim.disk import Image
 from ..sim.quiet import logging_to
 from .explore import Explorer, probed, write_on
 from .judge import Known, judge, judge_resource, known_after, leftovers, match, opened, refusal
-from .life import Life, Resource, little_in_advance
+from .life import Life, Resource, small_preallocation
 from .plan import Claim, make_plan
 
 NODE, LEDGER = "n1", "ledger.db"
@@ -32,7 +31,7 @@ _INSTANCE = re.compile(r"1 open boot 1 instance ([0-9a-f]{32})")
 
 
 class AcksInvalid(ValueError):
-    """These lines are no acknowledgements of a life."""
+    """The text is not the output of a workload."""
 
 
 class Acks(NamedTuple):
@@ -43,10 +42,10 @@ class Acks(NamedTuple):
 
 
 def live_on(folder: Path, seed: int, steps: int, say: Callable[[str], None], *, threaded: bool) -> None:
-    """Live a plan in an empty folder. ``say`` is called with each line, and must have said it when it returns."""
+    """Run a plan in an empty folder. ``say`` must flush each line before it returns."""
     say(f"plan seed {seed} steps {steps}")
     folder.mkdir(parents=True, exist_ok=True)
-    with logging_to(lambda level, event: None), little_in_advance(), Resource(folder / LEDGER) as resource:
+    with logging_to(lambda level, event: None), small_preallocation(), Resource(folder / LEDGER) as resource:
         life = Life(
             make_plan(seed, steps),
             RealDisk(),
@@ -59,8 +58,8 @@ def live_on(folder: Path, seed: int, steps: int, say: Callable[[str], None], *, 
 
 
 def read_acks(text: str) -> Acks | None:
-    """What the lines say; None if not even the first is whole. Raises AcksInvalid."""
-    # The end of the last line may be lost with the process that wrote it: then it was not heard.
+    """Parse the workload's output; None if it has no complete line. Raises AcksInvalid."""
+    # A crash may truncate the last line, which then does not count.
     lines = text.split("\n")[:-1]
     if not lines:
         return None
@@ -77,17 +76,14 @@ def read_acks(text: str) -> Acks | None:
 class Judgement(NamedTuple):
     acknowledged: int
     second_crashes: int
-    """States that a crash of the recovery can leave, each of which was judged."""
+    """How many states from crashes during recovery were checked."""
     problems: list[str]
 
 
 def judge_folder(folder: Path, acks: Acks | None) -> Judgement:
-    """Recover what is left of a life: in memory with a crash at every step of it, then on the disk, twice.
-
-    The folder is left as it is: what is recovered is a copy.
-    """
+    """Recover a copy of ``folder``: in memory with a crash at every step, then twice on the real disk."""
     known = Known(make_plan(0, 1).states[:1]) if acks is None else _known(acks)
-    with logging_to(lambda level, event: None), little_in_advance():
+    with logging_to(lambda level, event: None), small_preallocation():
         explorer = Explorer()
         explorer.recover(image_of(folder), known, "the recovery")
         explored = explorer.explored()
@@ -96,7 +92,7 @@ def judge_folder(folder: Path, acks: Acks | None) -> Judgement:
             if folder.exists():
                 shutil.copytree(folder, copy)
             else:
-                # Cut off before anything was made.
+                # The crash came before anything was created.
                 copy.mkdir()
             problems = [*explored.problems, *_recover(copy, known)]
     return Judgement(0 if acks is None else acks.acknowledged, explored.judged, problems)
@@ -129,7 +125,7 @@ def _recover(folder: Path, known: Known) -> list[str]:
         problems += _recover_resource(folder / LEDGER, known, entries)
         if problems:
             return problems
-        # Again, after a process that had opened everything and acknowledged nothing; and once more.
+        # Reopen after a process that acknowledged nothing, then write and reopen again.
         state = known.possible[number]._replace(opened=boot)
         with opened(disk, root) as again:
             _, problems = match(again, Known((state,), again.directory.instance_id))
@@ -142,7 +138,7 @@ def _recover(folder: Path, known: Known) -> list[str]:
 
 
 def _recover_resource(path: Path, known: Known, entries: list[Entry]) -> list[str]:
-    """Open it as a node does, look at it; again, and claim it as the next leader does."""
+    """Open and check the resource twice, then claim it as the next leader would."""
     problems: list[str] = []
     for _ in range(2):
         with Resource(path):

@@ -46,7 +46,7 @@ class Acknowledged(Property):
         self._check_committed(promise)
         known = self.promises.setdefault(answer.index, promise)
         if known.data != promise.data:
-            raise self.broken(f"{_text(promise)} and {_text(known)} are other things at one index")
+            raise self.broken(f"{_text(promise)} and {_text(known)} conflict at one index")
         if job.kind is Kind.SUBMIT and answer.status == AnswerStatus.DONE and answer.state in FINAL:
             before = self._outcomes.setdefault(job.name, promise)
             if (before.answer.state, before.answer.result) != (answer.state, answer.result):
@@ -58,7 +58,7 @@ class Acknowledged(Property):
             return
         entry = ledger.entry(answer.index)
         if entry is None:
-            raise self.broken(f"{_text(promise)}; committed is everything up to {ledger.last_index}")
+            raise self.broken(f"{_text(promise)}; the commit index is {ledger.last_index}")
         if (entry.kind, entry.data) != (promise.kind, promise.data) or answer.term not in (0, entry.term):
             raise self.broken(f"{_text(promise)}; committed there is {entry}")
 

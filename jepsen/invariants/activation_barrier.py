@@ -24,7 +24,7 @@ class ActivationBarrier(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._no_ops: dict[tuple[str, int, int], int] = {}
-        """By node, boot and term: when that node applied the no-op of the term, nanoseconds of the world."""
+        """When the term's no-op was applied, by node, boot and term."""
         self._activations: dict[tuple[str, int, str, FencingToken], int] = {}
         """By node, boot, resource and token: when it applied its activation."""
         self._granted: dict[tuple[str, FencingToken, str], int] = {}
@@ -34,7 +34,7 @@ class ActivationBarrier(Property):
         raft = node.raft
         if raft.role is not Role.LEADER or raft.current_term != token.term:
             raise self.broken(
-                f"{node}, a {raft.role} of term {raft.current_term}, has a call leave for {resource} with token {token}"
+                f"{node}, a {raft.role} of term {raft.current_term}, sends a call to {resource} with token {token}"
             )
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
@@ -68,9 +68,7 @@ class ActivationBarrier(Property):
             return
         claimed_ns = self._granted.get(granted)
         if claimed_ns is None or claimed_ns > call.sent_ns:
-            raise self.broken(
-                f"{who} executes at {call.resource} with token {call.token}, which no claim there was granted before"
-            )
+            raise self.broken(f"{who} executes at {call.resource} with token {call.token}, without a granted claim")
         taken_over_ns = self._activations.get((call.node, call.boot, call.resource, token))
         if taken_over_ns is None or taken_over_ns > call.sent_ns:
             raise self.broken(

@@ -14,7 +14,7 @@ _ALWAYS = 1 << 62
 
 
 class Authority(Property):
-    """``node.contacts`` are kept by ``watch``, message by message; ``node.renews_until`` is what they allow."""
+    """``watch`` maintains ``node.contacts``, from which ``node.renews_until`` is derived."""
 
     name = "authority"
 
@@ -38,5 +38,5 @@ class Authority(Property):
         if message.sent_at >= node.renews_until:
             raise self.broken(
                 f"{node}, leader of term {message.term}, sends {type(message).__name__} to {to} at {message.sent_at} "
-                f"by its clock, and a quorum of {node.configuration.voters} has followed it last at {contact}"
+                f"by its clock, and a quorum of {node.configuration.voters} last responded at {contact}"
             )

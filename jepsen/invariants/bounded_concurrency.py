@@ -14,5 +14,5 @@ class BoundedConcurrency(Property):
         client = node.node.resources[resource]
         if client.under_way > client.concurrency:
             raise self.broken(
-                f"{node} has {client.under_way} calls under way at {resource}, which takes {client.concurrency}"
+                f"{node} has {client.under_way} calls in flight at {resource}, which takes {client.concurrency}"
             )

@@ -1,6 +1,6 @@
-"""An entry is committed when a quorum holds it durably, and not before (thesis section 3.6.2; S13, S22).
+"""An entry is committed only once a quorum holds it durably (thesis section 3.6.2).
 
-Judged by what the disks hold, whatever any core believes. Both majorities count in a joint configuration.
+Checked against the disks, not the core's view. A joint configuration needs both majorities.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class CommittedByQuorum(Property):
             )
         if last.term != before.current_term:
             raise self.broken(f"{node} commits {last} by counting, in term {before.current_term}")
-        # What is in force now may be the end of a joint configuration, appended because this was committed.
+        # This commit may already have caused the leader to leave a joint configuration.
         configuration = before.configuration
         holders = self.ledger.holders(configuration, last.index, last.term)
         lacks = lacking(configuration, holders)
         if lacks:
             raise self.broken(
                 f"{node} commits index {last.index} of term {last.term} in term {term} with durable copies on "
-                f"{holders} only, which is no majority of {lacks}"
+                f"{holders} only, which is not a majority of {lacks}"
             )

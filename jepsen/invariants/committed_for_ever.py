@@ -16,7 +16,7 @@ class CommittedForEver(Property):
     name = "committed for ever"
 
     def syncing(self, node: ObservedNode, write: Persist) -> None:
-        """No truncation and no reset takes away what is committed, unless a snapshot there holds it."""
+        """Truncations and resets keep committed entries, unless a snapshot covers them."""
         if write.truncate_from:
             self._check_gone(node, write.truncate_from, "deletes")
         if write.reset is not None:
@@ -68,5 +68,5 @@ class CommittedForEver(Property):
         if lacks:
             raise self.broken(
                 f"after a start of {name} index {commit.index} of term {commit.term}, committed by {commit.by}, is on "
-                f"{holders} only, which is no majority of {lacks}"
+                f"{holders} only, which is not a majority of {lacks}"
             )

@@ -37,7 +37,7 @@ class ConfigurationInForce(Property):
         raft = node.raft
         if raft.configuration is not newest and raft.configuration != newest:
             raise self.broken(
-                f"{node}, term {raft.current_term}, acts by {raft.configuration} from {raft.configuration_index}, "
+                f"{node}, term {raft.current_term}, uses {raft.configuration} from {raft.configuration_index}, "
                 f"and the newest in its log is {newest} at {index}"
             )
 
@@ -63,9 +63,9 @@ class ConfigurationInForce(Property):
         elif one.is_joint and other.is_joint:
             wrong = "follows a joint configuration with another"
         elif one.is_joint and other.voters != one.voters:
-            wrong = "leaves a joint configuration with other voters than it was to have"
+            wrong = "leaves a joint configuration with the wrong voters"
         elif other.is_joint and other.outgoing != one.voters:
-            wrong = "enters a joint configuration with other old voters than there were"
+            wrong = "enters a joint configuration with the wrong outgoing voters"
         elif not one.is_joint and not other.is_joint and len({*one.voters} ^ {*other.voters}) > 1:
             wrong = "changes more than one voter without a joint configuration"
         if wrong:

@@ -25,7 +25,7 @@ class EffectOnce(Property):
         self._effects: dict[tuple[str, str], int] = {}
         """By resource and operation id: the call in which it took effect."""
         self._attempts: dict[tuple[str, str, int], int] = {}
-        """Of naked resources, by attempt: the call that carried it out."""
+        """The call that executed each attempt at a naked resource."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         for attempt in effects_of(call):
@@ -47,7 +47,7 @@ class EffectOnce(Property):
         before = self._attempts.setdefault(name, call.number)
         if before != call.number:
             raise self.broken(
-                f"attempt {attempt.number} of {attempt.operation_id!r} (index {attempt.index}) was carried out in "
+                f"attempt {attempt.number} of {attempt.operation_id!r} (index {attempt.index}) was executed in "
                 f"{text(call)}, and before in call {before}"
             )
         earlier = self._effects.get((call.resource, attempt.operation_id))
@@ -58,7 +58,7 @@ class EffectOnce(Property):
             )
 
     def resource_restored(self, resource: OutsideResource) -> None:
-        """What it had done since the backup is undone, and it knows nothing of it."""
+        """A restore undoes the effects since the backup."""
         left = {done.operation_id: None for done in resource.store.operations if done.resource == resource.name}
         for name in [name for name in self._effects if name[0] == resource.name and name[1] not in left]:
             del self._effects[name]
@@ -100,7 +100,7 @@ class EffectCommitted(Property):
         return self.ledger.first_index.get(redrive.operation_id, 0) if isinstance(redrive, Redrive) else place
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
-        """From before the log that is known: the state that it has left knows it."""
+        """Check a command that predates the known log against the replayed state."""
         operation = self.ledger.reference.at_end().machine.operations.get(attempt.operation_id)
         if (
             operation is None
@@ -117,11 +117,11 @@ def _payload_digest(payload: bytes) -> bytes:
 
 
 _ENDED = (*TERMINAL, OperationState.IN_DOUBT)
-"""What stands in a lane behind one in doubt waits until a person has looked: that is on record, too."""
+"""IN_DOUBT counts as a recorded outcome. It blocks its lane until an operator resolves it."""
 
 
 def _in_its_lane(operation: Operation) -> tuple[bool, int]:
-    """Dead letters first: where one blocks its lane it does so wherever it stands."""
+    """Sort dead letters first, because one can block its lane from any position."""
     return operation.state is not OperationState.DEAD, operation.place
 
 
@@ -152,7 +152,7 @@ class OutcomeRecorded(Property):
         for operation in operations:
             resource, lane = resources.get(operation.resource), (operation.resource, operation.lane)
             if resource is None or operation.effect not in resource.inner.effects:
-                continue  # Nobody can carry it out, and that is no secret (``waiting_reason``).
+                continue  # No node can execute it, which ``waiting_reason`` reports.
             blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is OperationState.DEAD
             if operation.lane and (operation.state is OperationState.IN_DOUBT or blocks):
                 standing[lane] = None
@@ -172,11 +172,11 @@ class OutcomeRecorded(Property):
             if not count or (count > 1 and not restored):
                 raise self.broken(what)
         elif state not in _ENDED:
-            raise self.broken(f"{what}: it has no end")
+            raise self.broken(f"{what}: it never finished")
         elif not operation.error and not operation.history[-1].note:
             raise self.broken(f"{what}, and no reason is on record")
         elif state is OperationState.IN_DOUBT and guarantee is Guarantee.FENCED and not operation.deadline_ns:
-            raise self.broken(f"{what}: a fenced resource leaves nothing in doubt but what may not be repeated")
+            raise self.broken(f"{what}: a fenced resource leaves only commands with a deadline in doubt")
         elif state is OperationState.DEAD and guarantee is Guarantee.FENCED and count and not restored:
             raise self.broken(f"{what}: a dead letter was certainly not applied")
         elif state is OperationState.CANCELLED and count and not restored:
@@ -237,7 +237,9 @@ class FirstResult(Property):
                 continue
             first = self._results.get(name)
             if first is None:
-                raise self.broken(f"{attempt.operation_id!r} is no repetition, and is answered as one in {text(call)}")
+                raise self.broken(
+                    f"{attempt.operation_id!r} was never applied but is reported as a repeat in {text(call)}"
+                )
             if first[0] != outcome.result:
                 raise self.broken(
                     f"{attempt.operation_id!r} is answered with {outcome.result!r} in {text(call)}, and its first "

@@ -22,5 +22,5 @@ class ElectionSafety(Property):
         lacks = lacking(configuration, granted)
         if lacks:
             raise self.broken(
-                f"{node} leads term {term} with durable votes of {granted} only, which is no majority of {lacks}"
+                f"{node} leads term {term} with durable votes of {granted} only, which is not a majority of {lacks}"
             )

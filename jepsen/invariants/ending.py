@@ -1,4 +1,4 @@
-"""What must hold when a run is over, everything was healed, and all is at rest."""
+"""Final checks, once the cluster is healed and idle."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from ..sim.jobs import Fate, Job
 from ..sim.memory_resource import MemoryStore
 from ..sim.node import CLUSTER_ID, DATA_DIRECTORY, SimNode
 from ..sim.resource import OutsideResource
-from .histories import History, Past, is_list, of_fence, of_log, of_nobody, of_registers, repeated
+from .histories import History, Past, is_list, of_fence, of_log, of_registers, repeated, unrequested
 from .image import LogImage
 from .observed import ObservedNode
 from .properties import Properties, properties_of
@@ -38,13 +38,13 @@ if TYPE_CHECKING:
     from ..sim.world import World
 
 SEARCHED_MAX = 2000
-"""Operations at one resource beyond which the search for an order is left to the properties that need none."""
+"""Longer resource histories get only the checks that need no search."""
 
 
 def final_scan(world: World) -> None:
-    """Everything that can be asked in the end. Raises :class:`Violation` with the seed and the last events.
+    """Run the final checks. Raises :class:`Violation` with the seed and the last events.
 
-    ``world`` was healed and given time: every member's process runs, and clients want nothing any more.
+    All members must be running and all clients finished.
     """
     try:
         _scan(properties_of(world))
@@ -67,7 +67,7 @@ def _scan(properties: Properties) -> None:
 
 
 def _check_starts(properties: Properties) -> None:
-    """A node that calls its disk damaged is right: it was damaged, and that was declared."""
+    """A node reports corruption only if a disk fault was injected."""
     for name, host in properties.world.hosts.items():
         node = properties.ledger.nodes.get(name)
         declared = node is None or node.fate or node.lost is not None
@@ -96,7 +96,7 @@ def _check_at_rest(properties: Properties, nodes: list[SimNode]) -> None:
             raise PropertyViolated(
                 "at rest",
                 f"{node.name}, term {raft.current_term}, has its log to {raft.log.last_index} and has applied to "
-                f"{applied}; committed is everything up to {last_index}",
+                f"{applied}; the commit index is {last_index}",
             )
     open_still = [job for job in properties.jobs if job.fate is Fate.OPEN]
     if open_still:
@@ -108,7 +108,7 @@ def _check_logs(properties: Properties, nodes: list[SimNode]) -> None:
     ledger = properties.ledger
     for node in nodes:
         log = node.raft.log
-        # What is on disk only is compared with what was written of it (``log_matching``), and the disk below.
+        # Entries that are only on disk are covered by ``log_matching`` and ``_check_disk``.
         first = max(log.window_start, ledger.base + 1)
         held, wanted = log.slice(first, log.last_index), ledger.slice(first, ledger.last_index)
         if held != wanted:
@@ -121,7 +121,7 @@ def _check_logs(properties: Properties, nodes: list[SimNode]) -> None:
 
 
 def _check_waiters(node: SimNode) -> None:
-    """Nobody waits for anything that will not come (S44)."""
+    """No waiter is leaked."""
     loop, service = node.loop, node.service
     waiting = {
         "proposals": len(loop.waiters),
@@ -135,7 +135,7 @@ def _check_waiters(node: SimNode) -> None:
 
 
 def _check_disk(node: ObservedNode) -> None:
-    """What a power cut would leave of the disk is what the disk is said to hold: read by the real recovery."""
+    """Real recovery after a power loss must match the model of the disk."""
     disk = node.node.host.disk.copy()
     disk.lose_power(None)
     directory = DataDirectory.open(
@@ -171,9 +171,7 @@ def _check_clients(properties: Properties) -> None:
     ledger, jobs = properties.ledger, list(properties.jobs)
     twice = repeated(jobs, ledger.committed)
     if twice:
-        raise PropertyViolated(
-            "history", f"proposals that stand in the log more than once, and at which indexes: {twice}"
-        )
+        raise PropertyViolated("history", f"proposals committed more than once, with their indexes: {twice}")
     _check_asked_for(properties, jobs)
     _check_against_log(of_log(jobs, ledger.first_index, ledger.committed, ledger.adopted_to))
     past = Past(ledger.adopted_to, properties.reference.values_at(ledger.adopted_to))
@@ -188,11 +186,11 @@ def _check_clients(properties: Properties) -> None:
 
 
 def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
-    """What stands in the log has been asked for; but not what leaders of before the world have appended."""
+    """Every command appended during this run was requested by a client."""
     ledger = properties.ledger
-    for entry in of_nobody(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
+    for entry in unrequested(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
         if entry.term in ledger.leaderships:
-            raise PropertyViolated("history", f"nobody has asked for {entry}")
+            raise PropertyViolated("history", f"no client requested {entry}")
 
 
 def _check_against_log(history: History) -> None:
@@ -211,7 +209,7 @@ def _judge(operations: list[Operation], model: Model) -> None:
 
 
 def _check_fence(resource: OutsideResource, known_before: MemoryStore | None) -> None:
-    """The resource's own record is that of a fence, for whoever knows nothing of calls and clusters."""
+    """The resource's history is linearizable as a fence."""
     if resource.spec.guarantee is not Guarantee.FENCED or any(
         what.startswith("restored") for _, what in resource.events
     ):

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import StaleLeader
 from ...raft.ports import AttemptStatus
-from ..checkers import Answer, ApplyValue, CasValue, Operation, Status
+from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
 from ..sim.jobs import Fate, Job, Kind
 from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall
@@ -54,7 +54,7 @@ def of_registers(
 ) -> History:
     """The history of registers and lists, with a final read of each that returns ``values``."""
     jobs, committed = list(jobs), [entry for entry in committed if entry.index > past.adopted_to]
-    stands = _positions(committed, EntryKind.EMBEDDED)
+    positions = _positions(committed, EntryKind.EMBEDDED)
     history = History([], {})
     asked = Counter(job.data for job in jobs)
     keys: dict[str, None] = {}
@@ -65,21 +65,21 @@ def of_registers(
         keys[str(operation.key)] = None
         history.operations.append(operation)
         if job.kind is Kind.PROPOSE and asked[job.data] == 1:
-            places = stands.get(job.data, ())
-            history.committed[operation.process, operation.key, operation.invoke] = places[0] if places else None
+            places = positions.get(job.data, ())
+            history.committed[identity_of(operation)] = places[0] if places else None
     for key in keys:
         if past.values.get(key) is not None:
             history.operations.append(Operation("before", "write", key, past.values[key], None, -2, -1))
         history.operations.append(Operation("the end", "read", key, None, values.get(key), now_ns, now_ns))
-    for entry in of_nobody(jobs, committed):
+    for entry in unrequested(jobs, committed):
         operation = _asked_for(f"entry {entry.index}", entry.data, None, 0, None, Status.INFO)
         if operation is not None and operation.key in keys:
             history.operations.append(operation)
-            history.committed[operation.process, operation.key, operation.invoke] = entry.index
+            history.committed[identity_of(operation)] = entry.index
     return history
 
 
-def of_nobody(jobs: Iterable[Job], committed: Iterable[Entry]) -> list[Entry]:
+def unrequested(jobs: Iterable[Job], committed: Iterable[Entry]) -> list[Entry]:
     """Commands and proposals in the log that none of these clients has asked for."""
     asked = {job.data: None for job in jobs}
     return [entry for entry in committed if _is_clients(entry) and entry.data not in asked]
@@ -91,20 +91,22 @@ def _is_clients(entry: Entry) -> bool:
 
 def repeated(jobs: Iterable[Job], committed: Iterable[Entry]) -> dict[str, tuple[int, ...]]:
     """Proposals committed more often than requested. Clients retry only after a definite refusal."""
-    stands = _positions(committed, EntryKind.EMBEDDED)
+    positions = _positions(committed, EntryKind.EMBEDDED)
     asked: dict[bytes, list[str]] = {}
     for job in jobs:
         if job.kind is Kind.PROPOSE:
             asked.setdefault(job.data, []).append(job.name)
-    return {names[0]: tuple(stands[data]) for data, names in asked.items() if len(stands.get(data, ())) > len(names)}
+    return {
+        names[0]: tuple(positions[data]) for data, names in asked.items() if len(positions.get(data, ())) > len(names)
+    }
 
 
 def _positions(committed: Iterable[Entry], kind: int) -> dict[bytes, list[int]]:
-    stands: dict[bytes, list[int]] = {}
+    positions: dict[bytes, list[int]] = {}
     for entry in committed:
         if entry.kind == kind:
-            stands.setdefault(entry.data, []).append(entry.index)
-    return stands
+            positions.setdefault(entry.data, []).append(entry.index)
+    return positions
 
 
 def _operation(job: Job) -> Operation | None:
@@ -169,7 +171,7 @@ def of_log(
             job.client, "append", LOG, job.name, None, job.begun_ns, job.ended_ns or None, _status(job)
         )
         history.operations.append(operation)
-        history.committed[operation.process, operation.key, operation.invoke] = index
+        history.committed[identity_of(operation)] = index
     return history
 
 
@@ -205,7 +207,7 @@ def _applies(call: ResourceCall) -> Iterable[Operation]:
         if stale or outcome is None:
             asked.append((attempt.operation_id, Answer.STALE))
         elif outcome.status != AttemptStatus.SUCCEEDED:
-            # Its token was let in and nothing else happened.
+            # The token was accepted, but there was no effect.
             asked.append((f"{attempt.operation_id} in call {call.number}", Answer.ACCEPTED))
         else:
             asked.append((attempt.operation_id, Answer.DUPLICATE if outcome.replayed else Answer.ACCEPTED))

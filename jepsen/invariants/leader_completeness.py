@@ -14,9 +14,9 @@ class LeaderCompleteness(Property):
     name = "leader completeness"
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
-        """It has everything that was committed in earlier terms, entry for entry."""
+        """A new leader has every entry committed in earlier terms."""
         ledger, image = self.ledger, node.asked
-        # Late votes may make a leader of an earlier term, which owes nothing to what later terms have committed.
+        # Late votes can elect a leader of a past term, which need not hold later commits.
         owed = len(ledger.committed)
         while owed and ledger.committed_in[owed - 1] >= leadership.term:
             owed -= 1
@@ -36,8 +36,7 @@ class LeaderCompleteness(Property):
         )
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        """Leaders of later terms, elected before anybody knew of this commit, have the last of these: with log
-        matching that stands for all of them."""
+        """Leaders already elected in later terms must have the last entry, and by log matching all the others."""
         last, term = entries[-1], node.raft.current_term
         for later in self.ledger.leaderships.values():
             if later.term > term and later.term_at(last.index) not in (last.term, -1):

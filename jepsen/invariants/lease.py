@@ -1,9 +1,7 @@
-"""When a newer leader begins to lead, no older one believes that it holds the lease (thesis section 6.4.1; S30).
+"""No deposed leader still holds its lease when a new leader is elected (thesis section 6.4.1).
 
-It is a matter of clocks and of memory, so it is not promised (``Raft.holds_lease``) where a voter has been
-restarted within an election timeout, where a node was told to campaign, by hand or by the old leader itself, or
-where clocks run at different rates: there, only as much of the lease as their drift leaves.
-The stricter lease that serves reads has no such exceptions.
+``Raft.holds_lease`` does not promise this within an election timeout of a voter's restart, or after a forced campaign
+or a leadership transfer, and clock drift shortens the promise. The stricter lease for reads has no such exceptions.
 """
 
 from __future__ import annotations
@@ -27,30 +25,30 @@ class Lease(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._told: dict[int, str] = {}
-        """By term: whom its leader has told to campaign."""
-        self._may_lie_until_ns = 0
+        """The target of a leadership transfer, by term."""
+        self._exempt_until_ns = 0
         self._timeout_ns = 0
 
     def started(self, node: ObservedNode) -> None:
         options = node.raft.options
         self._timeout_ns = max(self._timeout_ns, options.election_timeout)
         if not options.lease_reads:
-            self._may_lie()  # With lease reads a node keeps its vote to itself for as long after a start.
+            self._exempt()  # With lease reads, a restarted node withholds its vote for an election timeout.
 
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
-        self._may_lie()
+        self._exempt()
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
         if type(event) is Campaign:
-            self._may_lie()
+            self._exempt()
 
     def said(self, node: ObservedNode, to: str, message: Message) -> None:
         if type(message) is TimeoutNow:
             self._told[message.term] = to
 
-    def _may_lie(self) -> None:
-        """Somebody's promise to keep its vote to itself is forgotten. Clocks may run slow: twice the time is ample."""
-        self._may_lie_until_ns = self.ledger.now_ns + 2 * self._timeout_ns
+    def _exempt(self) -> None:
+        """A voter may have forgotten its promise not to vote. Twice the timeout allows for slow clocks."""
+        self._exempt_until_ns = self.ledger.now_ns + 2 * self._timeout_ns
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
         deposed = [
@@ -63,7 +61,7 @@ class Lease(Property):
             raft.now = max(raft.now, other.node.clock.monotonic_ns())
             if lease_allows_reads(raft):
                 raise self.broken(f"{node} begins to lead term {leadership.term} while {other} serves lease reads")
-        if not node.raft.options.check_quorum or self.ledger.now_ns < self._may_lie_until_ns:
+        if not node.raft.options.check_quorum or self.ledger.now_ns < self._exempt_until_ns:
             return
         rates = [each.node.host.rate_ppm for each in self.ledger.nodes.values() if each.up]
         drift = max(rates) - min(rates)

@@ -35,7 +35,7 @@ class Ledger:
         """Entries up to this index are committed, but their contents are unknown."""
         self.base_term = 0
         self.adopted_to = 0
-        """Entries up to this were committed before the world began: its disks had a history."""
+        """Entries up to this index were already committed on the initial disks."""
         self.committed: list[Entry] = []
         """Every other committed entry, as the first node to commit it saw it."""
         self.committed_in: list[int] = []

@@ -10,11 +10,11 @@ from .observed import ObservedNode, runs_of
 from .property import Property
 
 WHOLE_EVERY = 256
-"""Writes between two comparisons of all of a log with what was written of it."""
+"""Writes between full comparisons of a log with its model."""
 
 
 class LogMatching(Property):
-    """Looks at what is written, and at what a start has read."""
+    """Checks written and recovered entries."""
 
     name = "log matching"
 
@@ -47,8 +47,8 @@ class LogMatching(Property):
                 known[name] = (entry, previous_term)
             elif (found[0] is not entry and found[0] != entry) or found[1] != previous_term:
                 raise self.broken(
-                    f"{node} holds {entry} at index {entry.index} behind term {previous_term}; elsewhere it is "
-                    f"{found[0]} behind term {found[1]}"
+                    f"{node} holds {entry} at index {entry.index} after term {previous_term}; elsewhere it is "
+                    f"{found[0]} after term {found[1]}"
                 )
             previous_term = entry.term
 
@@ -57,7 +57,7 @@ class LogMatching(Property):
         log, asked = node.raft.log, node.asked
         if (log.previous_index, log.previous_term) != (asked.previous_index, asked.previous_term):
             raise self.broken(
-                f"the log of {node} begins behind {log.previous_index}:{log.previous_term}, and what it wrote behind "
+                f"the log of {node} begins after {log.previous_index}:{log.previous_term}, and what it wrote after "
                 f"{asked.previous_index}:{asked.previous_term}"
             )
         start, last_index = log.window_start, log.last_index
@@ -70,7 +70,7 @@ class LogMatching(Property):
             self._compare_terms(node)
 
     def _compare_terms(self, node: ObservedNode) -> None:
-        """What it knows of entries that are on disk only. Terms never fall, so the ends of each run stand for it."""
+        """Check the terms of entries that are only on disk. Terms never decrease, so each run's ends suffice."""
         log = node.raft.log
         runs = [run for run in runs_of(node.asked) if run[0] < log.window_start]
         ends = [first - 1 for first, _ in runs[1:]] + [log.window_start - 1]

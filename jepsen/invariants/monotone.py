@@ -22,7 +22,7 @@ class Monotone(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._votes: dict[str, tuple[int, str]] = {}
-        """By node: term and vote as its cores and disks have shown them last."""
+        """The last term and vote seen, by node."""
 
     # -- over events --------------------------------------------------------------------------------
 
@@ -92,8 +92,8 @@ class Monotone(Property):
             # A difference in content is more informative than one in length.
             told = next((each for each in differs if not each.startswith(_LENGTH)), differs[-1])
             raise self.broken(
-                f"{node} started with what is neither what was durable nor that with a beginning of the "
-                f"{len(node.pending)} writes that were under way: {told}"
+                f"{node} did not recover its durable state plus a prefix of the "
+                f"{len(node.pending)} pending writes: {told}"
             )
 
 
@@ -109,7 +109,7 @@ def _difference(held: LogImage, image: LogImage) -> str:
         return f"{held.hard_state} instead of {image.hard_state}"
     covered = max(held.previous_index, image.previous_index)
     if held.previous_index > max(image.previous_index, held.snapshot.last_index if held.snapshot else 0):
-        return f"its log begins behind {held.previous_index}, instead of behind {image.previous_index}"
+        return f"its log begins after {held.previous_index}, instead of after {image.previous_index}"
     if image.snapshot is not None and (held.snapshot is None or held.snapshot.last_index < image.snapshot.last_index):
         return f"snapshot {held.snapshot} instead of {image.snapshot}"
     if held.last_index != image.last_index and not _superseded(held, image):

@@ -163,7 +163,7 @@ def _entries_of(node: SimNode) -> list[Entry]:
 def image_of(node: SimNode) -> LogImage:
     """The log that the node recovered."""
     raft, log = node.raft, node.raft.log
-    # A start may have to save a term that its log knows and its hard state does not; that is not durable yet.
+    # A start may raise the hard state's term to the log's, and that write is not durable yet.
     saved = raft.hard_state_sequence == 0
     return LogImage(
         Configuration(tuple(sorted(node.directory.voters))),

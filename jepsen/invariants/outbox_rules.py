@@ -63,7 +63,7 @@ class Standing(NamedTuple):
     unwanted: bool = False
     """Cancellation was requested."""
 
-    def heard_of_all(self, entry: Entry, *, fenced: bool) -> bool:
+    def all_attempts_settled(self, entry: Entry, *, fenced: bool) -> bool:
         """Whether every attempt has a definite outcome. At a fenced resource, the current leader's outcome also settles
         earlier lost attempts."""
         settled = fenced and self.token is not None and self.token.term == entry.term
@@ -119,7 +119,7 @@ class OutboxRules(Property):
         elif isinstance(made, Command):
             self._submitted(entry, made, touched, replay)
         elif touched:
-            self._wished(entry, made, touched, replay)
+            self._operator_request(entry, made, touched, replay)
 
     # -- the rules ----------------------------------------------------------------------------------
 
@@ -138,18 +138,18 @@ class OutboxRules(Property):
             raise self.broken(f"{_text(entry)} submits {made.operation_id!r}, which is {operation}")
 
     def _dispatched(self, entry: Entry, made: Dispatch, touched: Touched, highest: FencingToken) -> None:
-        speaks = _speaks(entry, made.token, highest)
+        current = _is_current(entry, made.token, highest)
         for index, attempt in made.rows:
             if index in touched:
                 operation, was = touched[index]
                 due = entry.time_ns >= operation.not_before_ns
                 starts = due and not _is_over(entry, operation)
-                starts = starts and speaks and was.state in _FREE and attempt == was.attempt + 1
+                starts = starts and current and was.state in _FREE and attempt == was.attempt + 1
                 then = was._replace(state=OperationState.DISPATCHED, attempt=attempt, token=made.token)
                 self._expect(entry, operation, was, then if starts else was)
 
     def _ended(self, entry: Entry, made: Outcome, touched: Touched, highest: FencingToken, replay: Replay) -> None:
-        speaks = _speaks(entry, made.token, highest)
+        current = _is_current(entry, made.token, highest)
         for row in made.rows:
             if row.index not in touched:
                 continue
@@ -160,7 +160,7 @@ class OutboxRules(Property):
                 self._succeeded(entry, operation, was, row, made.token)
             else:
                 named = was.state is OperationState.DISPATCHED and (row.attempt, made.token) == (was.attempt, was.token)
-                self._failed(entry, operation, was, row, counts=speaks and named, fenced=_is_fenced(replay, operation))
+                self._failed(entry, operation, was, row, counts=current and named, fenced=_is_fenced(replay, operation))
             touched[row.index] = (operation, standing(operation))
 
     def _succeeded(
@@ -180,7 +180,7 @@ class OutboxRules(Property):
         verdict = Verdict(row.verdict)
         was_unsure = was.unsure or (counts and verdict in _UNSURE)
         allowed_states: tuple[OperationState, ...] = _AFTER[verdict]
-        heard = was._replace(unsure=was_unsure).heard_of_all(entry, fenced=fenced)
+        heard = was._replace(unsure=was_unsure).all_attempts_settled(entry, fenced=fenced)
         if was.unwanted and verdict in _AGAIN and heard:
             allowed_states = (OperationState.CANCELLED,)
         elif was.unwanted and verdict in _AGAIN and not fenced:
@@ -197,24 +197,24 @@ class OutboxRules(Property):
     def _activated(
         self, entry: Entry, made: Activation, touched: Touched, highest: FencingToken, replay: Replay
     ) -> None:
-        speaks = _speaks(entry, made.token, highest)
+        current = _is_current(entry, made.token, highest)
         for operation, was in touched.values():
             left = was.state is OperationState.DISPATCHED and was.token is not None and was.token < made.token
             doubtful = made.guarantee == "naked" or (made.guarantee == "keyed" and was.unwanted)
             after = OperationState.IN_DOUBT if doubtful else OperationState.COMMITTED
             then = was._replace(state=after, lost=was.lost + 1, unsure=was.unsure or made.guarantee != "fenced")
-            self._expect(entry, operation, was, then if speaks and left else was)
+            self._expect(entry, operation, was, then if current and left else was)
         stands = _active_token(replay, made.resource)
-        if stands != (made.token if speaks else highest):
+        if stands != (made.token if current else highest):
             raise self.broken(f"{_text(entry)} activates {made.token} at {made.resource}, and {stands} is active there")
 
-    def _wished(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
+    def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
         """Check a cancel, redrive, discard, resolve or expiry."""
         for operation, was in touched.values():
             token = getattr(made, "token", None)
-            speaks = token is None or _speaks(entry, token, _active_token(replay, operation.resource))
+            current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
             then = was
-            if isinstance(made, Cancel) and speaks:
+            if isinstance(made, Cancel) and current:
                 then = _after_cancel(entry, made, operation, was, fenced=_is_fenced(replay, operation))
             elif isinstance(made, Redrive) and was.state is OperationState.DEAD:
                 then = was._replace(
@@ -222,10 +222,10 @@ class OutboxRules(Property):
                 )
             elif isinstance(made, Discard) and was.state is OperationState.DEAD:
                 then = was._replace(state=OperationState.FAILED)
-            elif isinstance(made, Resolve) and speaks and _is_open_to(made, was):
+            elif isinstance(made, Resolve) and current and _is_open_to(made, was):
                 then = _after_resolve(made, was, over=_is_over(entry, operation))
-            elif isinstance(made, Expiry) and speaks and was.state in _FREE and _is_over(entry, operation):
-                heard = was.heard_of_all(entry, fenced=_is_fenced(replay, operation))
+            elif isinstance(made, Expiry) and current and was.state in _FREE and _is_over(entry, operation):
+                heard = was.all_attempts_settled(entry, fenced=_is_fenced(replay, operation))
                 then = was._replace(state=OperationState.DEAD if heard else OperationState.IN_DOUBT)
             self._expect(entry, operation, was, then)
 
@@ -233,7 +233,7 @@ class OutboxRules(Property):
         """Only finished operations are forgotten, and only under a retention policy."""
         machine = replay.machine
         if not any(machine.retention):
-            raise self.broken(f"{_text(entry)} forgets operations, and all are to be remembered")
+            raise self.broken(f"{_text(entry)} forgets operations without a retention policy")
         for tables in (machine.pending, machine.dead):
             for table in tables.values():
                 for operation in table.values():
@@ -272,7 +272,7 @@ def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Standin
     if was.state not in _FREE:
         return was
     cancelled, unwanted = was._replace(state=OperationState.CANCELLED, unwanted=True), was._replace(unwanted=True)
-    heard = was.heard_of_all(entry, fenced=fenced)
+    heard = was.all_attempts_settled(entry, fenced=fenced)
     if not fenced:  # A simulated resource never stops being fenced.
         return cancelled if heard else unwanted._replace(state=OperationState.IN_DOUBT)
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
@@ -315,7 +315,7 @@ def _touched(replay: Replay, made: object) -> Iterable[Operation]:
     return []
 
 
-def _speaks(entry: Entry, token: FencingToken, highest: FencingToken) -> bool:
+def _is_current(entry: Entry, token: FencingToken, highest: FencingToken) -> bool:
     """Whether an entry is its own leader's, and no later leader has been activated at that resource."""
     return token.term == entry.term and token >= highest
 

@@ -86,7 +86,7 @@ RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
 )
 """Also checked on the records of real clusters."""
 
-_EVERY_DAY = (Receive, Tick, Durable, Propose)
+_ROUTINE = (Receive, Tick, Durable, Propose)
 
 
 class Properties(Observer):
@@ -110,18 +110,18 @@ class Properties(Observer):
         for resource in world.resources.values():
             if resource.store.fences or resource.store.operations:
                 self.known_before[resource.name] = resource.backup()
-                self._tell("resource_restored", resource)
+                self._notify("resource_restored", resource)
 
     def add(self, looks: Property) -> None:
         """Register another property."""
         self.all.append(looks)
-        for hook, hear in self._hooks.items():
+        for hook, callback in self._hooks.items():
             if getattr(type(looks), hook) is not getattr(Property, hook):
-                hear.append(getattr(looks, hook))
+                callback.append(getattr(looks, hook))
 
-    def _tell(self, hook: str, *arguments: Any) -> None:
-        for hear in self._hooks[hook]:
-            hear(*arguments)
+    def _notify(self, hook: str, *arguments: Any) -> None:
+        for callback in self._hooks[hook]:
+            callback(*arguments)
 
     # -- nodes come and go --------------------------------------------------------------------------
 
@@ -133,7 +133,7 @@ class Properties(Observer):
         seen.begin(node)
         if first:
             self._adopt(seen)
-        self._tell("started", seen)
+        self._notify("started", seen)
         seen.pending.clear()
         seen.settled = is_settled(node.raft)
         node.raft.step = watched(seen, self._look)  # type: ignore[method-assign, assignment]
@@ -157,14 +157,14 @@ class Properties(Observer):
     def node_ended(self, node: SimNode, why: str) -> None:
         seen = self._nodes[node.name]
         seen.up = False
-        self._tell("ended", seen, why)
+        self._notify("ended", seen, why)
 
     def disk_changed(self, name: str, fate: DiskFate) -> None:
         """Declare what is done to the disk of a node while it is down, now or before its next start."""
         seen = self._nodes.get(name)
         if seen is None:
             return
-        self._tell("disk_changed", seen, fate)
+        self._notify("disk_changed", seen, fate)
         seen.lost = seen.disk
         seen.fate = fate
         seen.pending.clear()
@@ -188,7 +188,7 @@ class Properties(Observer):
         raft, before = node.raft, node.before()
         if node.restoring is not None:
             snapshot, node.restoring = node.restoring, None
-            self._tell("restored", node, snapshot)
+            self._notify("restored", node, snapshot)
             node.applied = snapshot.last_index
         if type(event) is Receive:
             note_contact(node, event)
@@ -198,19 +198,19 @@ class Properties(Observer):
         if raft.commit_index > before.commit_index:
             self._committed(node, before)
         for write in effects.persist:
-            self._tell("wrote", node, write, before)
+            self._notify("wrote", node, write, before)
         if raft.snapshot is not node.disk.snapshot:
             # The core learns of a snapshot only once it is durable.
             node.asked.snapshot = node.disk.snapshot = raft.snapshot
-        self._tell("stepped", node, before, event, effects)
-        if type(event) not in _EVERY_DAY or effects.reads or effects.take_snapshot is not None:
-            self._tell("special", node, before, event, effects)
+        self._notify("stepped", node, before, event, effects)
+        if type(event) not in _ROUTINE or effects.reads or effects.take_snapshot is not None:
+            self._notify("special", node, before, event, effects)
         if raft.configuration is not node.in_force or node.asked.configurations[-1] is not node.newest:
             node.in_force, node.newest = raft.configuration, node.asked.configurations[-1]
             node.renews_until = 0
-            self._tell("configured", node)
+            self._notify("configured", node)
         if raft.role is not before.role:
-            self._tell("changed_role", node, before)
+            self._notify("changed_role", node, before)
         if raft.role is Role.LEADER and (before.role is not Role.LEADER or before.current_term != raft.current_term):
             self._elected(node)
         if effects.restore is not None:
@@ -218,18 +218,18 @@ class Properties(Observer):
 
     def _committed(self, node: ObservedNode, before: Summary) -> None:
         ledger, raft = self.ledger, node.raft
-        self._tell("committed", node, before)
+        self._notify("committed", node, before)
         if raft.commit_index <= ledger.last_index:
             return
         entries = node.asked.slice(ledger.last_index + 1, raft.commit_index)
-        self._tell("first_committed", node, entries, before)
+        self._notify("first_committed", node, entries, before)
         ledger.extend(entries, raft.current_term)
         ledger.commit = Commit(raft.commit_index, entries[-1].term, before.configuration, str(node))
 
     def _elected(self, node: ObservedNode) -> None:
         raft = node.raft
         leadership = Leadership(raft.current_term, node.name, node.boot, raft.term_start_index, runs_of(node.asked))
-        self._tell("elected", node, leadership)
+        self._notify("elected", node, leadership)
         self.ledger.leaderships[raft.current_term] = leadership
 
     # -- disks, messages, state machines ------------------------------------------------------------
@@ -239,7 +239,7 @@ class Properties(Observer):
         pending = seen.pending
         while pending and pending[0].sequence <= sequence:
             write = pending.popleft()
-            self._tell("syncing", seen, write)
+            self._notify("syncing", seen, write)
             seen.synced(write)
 
     def on_sent(self, source: str, to: str, message: Message) -> None:
@@ -256,47 +256,47 @@ class Properties(Observer):
             and message.match_index <= node.vouched_index  # type: ignore[union-attr]
         ):
             return
-        self._tell("said", node, to, message)
+        self._notify("said", node, to, message)
 
     def on_applied(self, node: SimNode, entries: list[Entry], results: list[Any]) -> None:
         seen = self._nodes[node.name]
-        self._tell("applied", seen, entries, results)
+        self._notify("applied", seen, entries, results)
         seen.applied = entries[-1].index
 
     # -- resources and clients ----------------------------------------------------------------------
 
     def on_effect(self, node: str, resource: str, token: FencingToken) -> None:
         try:
-            self._tell("leaving", self._nodes[node], resource, token)
+            self._notify("leaving", self._nodes[node], resource, token)
         except Exception as error:
             # The dispatcher would treat the exception as a resource failure.
             self.world.hooks.failed(error)
             raise
 
     def on_resource(self, call: ResourceCall) -> None:
-        self._tell("called", call, self.world.resources[call.resource])
+        self._notify("called", call, self.world.resources[call.resource])
 
     def on_restored(self, resource: OutsideResource) -> None:
-        self._tell("resource_restored", resource)
+        self._notify("resource_restored", resource)
 
     def on_invoked(self, invocation: Invocation) -> None:
         self.jobs.setdefault(invocation.job)
-        self._tell("invoked", invocation)
+        self._notify("invoked", invocation)
 
     def on_answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
-        self._tell("answered", invocation, answer)
+        self._notify("answered", invocation, answer)
 
     # -- the end ------------------------------------------------------------------------------------
 
     def finished(self) -> None:
         """Run each property's final check."""
-        self._tell("finished")
+        self._notify("finished")
 
 
 def all_properties(world: World) -> Properties:
     """Attach all properties to ``world`` before its nodes start."""
     if any(host.node is not None for host in world.hosts.values()):
-        raise AssertionError("properties have to see a world from its beginning on")
+        raise AssertionError("properties must be attached before any node starts")
     properties = Properties(world)
     world.hooks.add(properties)
     return properties
@@ -304,8 +304,8 @@ def all_properties(world: World) -> Properties:
 
 def properties_of(world: World) -> Properties:
     """The properties attached to ``world``. Raises AssertionError if there are none."""
-    for hear in world.hooks.node_started:
-        owner = getattr(hear, "__self__", None)
+    for callback in world.hooks.node_started:
+        owner = getattr(callback, "__self__", None)
         if isinstance(owner, Properties):
             return owner
-    raise AssertionError("no properties look at this world")
+    raise AssertionError("no properties are attached to this world")

@@ -1,7 +1,5 @@
-"""A linearizable read sees everything that was committed when it was asked for (thesis section 6.4; S29).
-
-Whatever a client has been told is committed, so a read that sees all of that sees what was acknowledged.
-"""
+"""A linearizable read sees everything committed before it began, and so everything acknowledged (thesis section
+6.4)."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ from .property import Property
 
 
 class Reads(Property):
-    """Judges the index that the core names, and the one that the answer says it was read at."""
+    """Checks the core's read index, and the applied index in the response."""
 
     name = "reads"
 

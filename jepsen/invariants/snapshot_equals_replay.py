@@ -1,5 +1,4 @@
-"""A snapshot holds what replaying the whole log gives: restored, and with the rest replayed, it is the same state
-(thesis chapter 5; S19)."""
+"""Restoring a snapshot gives the same state as replaying the log (thesis chapter 5)."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from .reference import state_hash
 
 
 class SnapshotEqualsReplay(Property):
-    """Compares where a snapshot becomes state: at a start, and where one was received. And labels with labels."""
+    """Checks the state after each restore, and compares snapshot labels across nodes."""
 
     name = "snapshot equals replay"
 
@@ -41,7 +40,7 @@ class SnapshotEqualsReplay(Property):
             self._check_label(node, event.snapshot)
 
     def _check_label(self, node: ObservedNode, snapshot: Snapshot) -> None:
-        """The same state is the same bytes, whoever has written them."""
+        """Every node encodes the same state as the same bytes."""
         known = self._labels.setdefault(snapshot.last_index, snapshot)
         if known != snapshot:
             raise self.broken(f"{node} has {snapshot}, and elsewhere the snapshot of {known.last_index} is {known}")

@@ -1,4 +1,4 @@
-"""State machine safety: nobody ever commits or applies another entry at an index (thesis figure 3.2)."""
+"""State machine safety: no two nodes commit or apply different entries at one index (thesis figure 3.2)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class StateMachineSafety(Property):
     name = "state machine safety"
 
     def started(self, node: ObservedNode) -> None:
-        """What a start takes for committed is: its log below that, and the snapshot that stands for the rest."""
+        """The recovered snapshot and committed prefix match the ledger."""
         snapshot = node.raft.snapshot
         if snapshot is not None:
             self._check_label(node, snapshot)

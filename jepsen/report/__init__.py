@@ -1,1 +1,1 @@
-"""Pictures of what the proof has measured: ``python -m fencepost.jepsen.report``."""
+"""Charts of simulation results: ``python -m fencepost.jepsen.report``."""

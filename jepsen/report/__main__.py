@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.report storm --out FILE``: the picture in the proof's page, made anew."""
+"""``python -m fencepost.jepsen.report storm --out FILE`` regenerates the retry storm chart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows of bars over one axis of time, as SVG. The same values give the same bytes."""
+"""Deterministic SVG bar charts that share a time axis."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ _INK, _BAR, _BOUND, _MARK = "#24292f", "#3b6ea8", "#b3261e", "#8a8f98"
 class Row(NamedTuple):
     title: str
     values: Sequence[int]
-    """One a bucket."""
+    """One per bucket."""
     bound: int
-    """What no value may exceed: a line."""
+    """The upper bound, drawn as a line."""
 
 
 class Mark(NamedTuple):
@@ -26,7 +26,7 @@ class Mark(NamedTuple):
 
 
 def bars(title: str, rows: Sequence[Row], marks: Sequence[Mark], *, unit: str, every: int = 10) -> str:
-    """The picture. ``unit`` names a bucket, ``every`` says how many of them lie between two numbers on the axis."""
+    """Render the chart. ``unit`` labels the axis, which is numbered at intervals of ``every`` buckets."""
     buckets = max(len(row.values) for row in rows)
     step = (WIDTH - LEFT - RIGHT) / buckets
     height = TOP + len(rows) * (ROW + GAP) + BOTTOM

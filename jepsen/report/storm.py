@@ -1,8 +1,7 @@
-"""Failovers under ten thousand pending commands: what each endpoint gets of it, second by second (S53).
+"""Measures calls per second at each endpoint during failovers with ten thousand pending commands.
 
-A simulated cluster of three nodes, decided by a seed. All commands are pending when the first leader is killed; from
-then on leaders are killed and frozen in turn, every ten seconds. One endpoint works, one refuses every connection, one
-takes two seconds for each call, and one answers every call with an error that may be tried again.
+Three simulated nodes start with all commands pending. Every ten seconds the leader is alternately killed or frozen. One
+endpoint works, one refuses connections, one takes two seconds per call, and one always returns a retryable error.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ FAILING_NS = 50 * MILLISECOND
 FRAME = 250
 WITHOUT_NOISE = ResourceSettings(tail=0.0, patience_ns=10 * SECOND)
 OPTIONAL = ActivationPolicy(required=False)
-"""A resource that is away does not make elections of its own here: they are made by the plan."""
+"""Keeps an unavailable resource from causing unplanned elections."""
 
 
 def _refuses(_: Attempt) -> bytes:
@@ -46,7 +45,7 @@ def _fails(_: Attempt) -> bytes:
 
 
 def specs(policy: RetryPolicy) -> list[ResourceSpec]:
-    """The four endpoints. One call carries one command but at the live one, as HTTP does."""
+    """The four endpoints. Only the live one takes batches; the others take one command per call, like HTTP."""
 
     def taking(service_ns: int) -> ResourceSettings:
         return WITHOUT_NOISE._replace(service_min_ns=service_ns, service_spread_ns=MILLISECOND)
@@ -69,14 +68,14 @@ class Arrival(NamedTuple):
 
 @dataclass(slots=True)
 class Storm:
-    """What was seen. Times are nanoseconds since the first failover."""
+    """The measurements. Times are nanoseconds since the first failover."""
 
     pending: int
     seconds: int
     arrivals: dict[str, list[Arrival]] = field(default_factory=dict)
     failovers: list[tuple[int, str]] = field(default_factory=list)
     operations: Mapping[str, Operation] = field(default_factory=dict)
-    """In the end, by operation id."""
+    """The final state, by operation id."""
 
     def calls_each_second(self, endpoint: str) -> list[int]:
         found = [0] * self.seconds
@@ -86,7 +85,7 @@ class Storm:
         return found
 
     def chart(self) -> str:
-        """A picture of it, as SVG."""
+        """Render as SVG."""
         titles = {
             LIVE: "live: calls, each of many commands",
             DEAD: "dead: refused connections, claims among them",
@@ -101,9 +100,9 @@ class Storm:
 
 
 def bounds(pending: int) -> dict[str, int]:
-    """What no second may exceed, by what the policies allow: two leaders, one after the other, in the same second."""
+    """The most calls per second that the policies allow, assuming two successive leaders in one second."""
     by_name = {spec.name: spec for spec in specs(RetryPolicy())}
-    # After a refusal the endpoint is left alone for a while that doubles, and claimed before it is tried again.
+    # After a refusal the leader backs off exponentially, and claims the endpoint before retrying.
     claims, paused_s = 1, 0.0
     while (paused_s := paused_s + min(CLAIM_RETRY_MIN_S * 2 ** (claims - 1), CLAIM_RETRY_MAX_S)) < 1.0:
         claims += 1
@@ -121,8 +120,8 @@ def bounds(pending: int) -> dict[str, int]:
     return {name: each + at_the_end_of_the_last[name] for name, each in in_a_second.items()}
 
 
-class _Deaf:
-    """A connection of a client that hears nothing."""
+class _NullConnection:
+    """A client connection that discards responses."""
 
     def answer(self, answers: Sequence[Answer]) -> None: ...
 
@@ -132,7 +131,7 @@ class _Deaf:
 
 
 def storm(seed: int = 1, pending: int = 10_000, policy: RetryPolicy | None = None) -> Storm:
-    """Live it: a minute and what follows the last failover."""
+    """Run the simulation until ten seconds after the last failover."""
     policy = policy or RetryPolicy()
     seen = Storm(pending, (FAILOVERS + 1) * APART_S)
     with World(seed, 3, resources=specs(policy)) as world:
@@ -155,7 +154,7 @@ def storm(seed: int = 1, pending: int = 10_000, policy: RetryPolicy | None = Non
 
 
 def _submit(world: World, pending: int) -> None:
-    """All of them committed, and none of them begun."""
+    """Commit all commands without executing any."""
     world.run_until(lambda: _accepting(world), what="a leader")
     leader = world.leader()
     assert leader is not None
@@ -169,7 +168,7 @@ def _submit(world: World, pending: int) -> None:
             SubmitRequest(first + number, int(Wait.ACCEPTED), encode(command))
             for number, command in enumerate(commands[first : first + FRAME], 1)
         ]
-        leader.process.loop.call_soon(leader.service.submit, _Deaf(), requests)
+        leader.process.loop.call_soon(leader.service.submit, _NullConnection(), requests)
         world.run_for(20 * MILLISECOND)
     machine = leader.machine
     world.run_until(lambda: len(machine.operations) == pending and world.settled(), what="all of them committed")
@@ -189,7 +188,7 @@ def _watch(world: World, name: str, seen: Storm, began_ns: int) -> None:
         arrivals.append(Arrival(world.now_ns - began_ns, request.kind, request.node))
         arrive(request)
 
-    # Every call passes here, whatever becomes of it.
+    # Every call passes through here, whatever its outcome.
     outside.arrive = counted  # type: ignore[method-assign]
 
 

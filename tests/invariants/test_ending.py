@@ -117,7 +117,7 @@ def let_a_lower_token_in(it: Scene) -> None:
         (read_the_past, "history: the verdict on 3 operations is illegal"),
         (deny_what_is_in_the_log, "history: refused for certain, and in the log"),
         (do_it_twice, "history: proposals that stand in the log more than once.*first write"),
-        (forget_who_asked, "history: nobody has asked for Entry.*write"),
+        (forget_who_asked, "history: no client requested Entry.*write"),
         (let_a_lower_token_in, "history: resource ledger: .*"),
     ],
     ids=lambda value: getattr(value, "__name__", ""),
@@ -141,7 +141,7 @@ def test_a_property_that_speaks_in_the_end_is_heard() -> None:
 
 def test_properties_have_to_be_there_from_the_beginning() -> None:
     with World(1, 1) as world:
-        with pytest.raises(AssertionError, match="no properties look at this world"):
+        with pytest.raises(AssertionError, match="no properties are attached to this world"):
             properties_of(world)
         world.start_all()
         world.elect()

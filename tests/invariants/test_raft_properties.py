@@ -82,7 +82,7 @@ def test_log_matching_of_what_is_written() -> None:
         with it.breaks(LogMatching, f"{it.follower} holds .*another.* elsewhere it is"):
             it.of(LogMatching).wrote(it.follower, persist([known._replace(data=b"another")]), it.before())
         it.follower.asked.entries[-2] = it.follower.asked.entries[-2]._replace(term=77)
-        with it.breaks(LogMatching, "behind term 77"):
+        with it.breaks(LogMatching, "after term 77"):
             it.of(LogMatching).wrote(it.follower, persist([known]), it.before())
 
 
@@ -151,7 +151,7 @@ def test_committed_by_quorum_is_judged_by_the_disks_of_the_configuration_in_forc
         it.follower.disk.entries[-1] = entry
         own.first_committed(it.leader, [entry], it.before())
         joint = it.before().configuration._replace(outgoing=("n7", "n8", "n9"))
-        with it.breaks(CommittedByQuorum, "no majority of outgoing voters n7, n8, n9"):
+        with it.breaks(CommittedByQuorum, "not a majority of outgoing voters n7, n8, n9"):
             own.first_committed(it.leader, [entry], it.before()._replace(configuration=joint))
         nodes["n7"] = nodes["n8"] = it.follower
         own.first_committed(it.leader, [entry], it.before()._replace(configuration=joint))
@@ -274,7 +274,7 @@ def test_monotone_on_a_disk() -> None:
         ("vote", "voted_for='n9'"),
         ("shorter", "its log ends at"),
         ("other", "other entries between"),
-        ("gone", "its log begins behind"),
+        ("gone", "its log begins after"),
         ("commit", "with commit index 0, and .* was durable$"),
         ("too much", "its log ends at"),
     ],

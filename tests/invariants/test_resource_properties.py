@@ -68,7 +68,7 @@ def test_f2_at_a_naked_resource_no_attempt_is_carried_out_twice_nor_one_behind_a
     with scene() as it:
         call, failed = it.call(resource="naked"), AttemptOutcome(AttemptStatus.RETRY, b"", "no", False)
         it.tell(EffectOnce, attempted(call, AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)))
-        with it.breaks(EffectOnce, "attempt 1 of 'first at naked' .* was carried out in call .*, and before in call"):
+        with it.breaks(EffectOnce, "attempt 1 of 'first at naked' .* was executed in call .*, and before in call"):
             it.tell(EffectOnce, attempted(call, failed))
         with it.breaks(
             EffectOnce, "attempt 2 of 'first at naked' .* reached a naked resource in call .*had applied it"
@@ -131,7 +131,7 @@ def test_f3_knows_commands_of_before_its_log_from_the_state() -> None:
         ("ledger", OperationState.DEAD, 1, "why", "a dead letter was certainly not applied"),
         ("naked", OperationState.IN_DOUBT, 1, "why", ""),
         ("ledger", OperationState.IN_DOUBT, 0, "why", "a fenced resource leaves nothing in doubt"),
-        ("keyed", OperationState.RETRY_WAIT, 1, "why", "it has no end"),
+        ("keyed", OperationState.RETRY_WAIT, 1, "why", "it never finished"),
     ],
 )
 def test_f4_every_command_has_an_end(resource: str, state: OperationState, effects: int, error: str, says: str) -> None:
@@ -166,12 +166,12 @@ def test_f4_what_stands_behind_one_in_doubt_has_an_excuse() -> None:
         operations = machine.operations = dict(machine.operations)  # Archived operations cannot be changed in place.
         first, second, alone = operations["first at naked"], operations["second at naked"], operations["no lane"]
         second.state = OperationState.COMMITTED
-        with it.breaks(OutcomeRecorded, "'second at naked' .*it has no end"):
+        with it.breaks(OutcomeRecorded, "'second at naked' .*it never finished"):
             own.finished()
         first.state, first.error = OperationState.IN_DOUBT, "why"
         own.finished()
         alone.state = OperationState.COMMITTED
-        with it.breaks(OutcomeRecorded, "'no lane' .*it has no end"):
+        with it.breaks(OutcomeRecorded, "'no lane' .*it never finished"):
             own.finished()
 
 
@@ -212,7 +212,7 @@ def test_f7_a_repetition_gets_the_first_result() -> None:
         it.tell(FirstResult, attempted(call, AGAIN))
         with it.breaks(FirstResult, "'first at ledger' is answered with b'2' in call .*, and its first result was"):
             it.tell(FirstResult, attempted(call, AGAIN._replace(result=b"2")))
-        with it.breaks(FirstResult, "'new' is no repetition, and is answered as one in call"):
+        with it.breaks(FirstResult, "'new' was never applied but is reported as a repeat in call"):
             it.tell(FirstResult, attempted(call, AGAIN, operation_id="new"))
 
 

@@ -217,7 +217,7 @@ def test_acknowledged_is_committed_with_the_same_bytes() -> None:
         own.answered(invocation, answer)
         wrong = {
             "; committed there is": answer._replace(index=answer.index - 1),
-            "; committed is everything up to": answer._replace(index=999),
+            "; the commit index is": answer._replace(index=999),
             "term 5.*; committed there is": answer._replace(term=5),
         }
         for says, told in wrong.items():
@@ -283,8 +283,8 @@ def test_activation_barrier(kind: str) -> None:
         }
         if kind == "execute":
             claim = it.call("claim")
-            wrong["which no claim there was granted before"] = call._replace(sent_ns=claim.time_ns - 1)
-            wrong["which no claim there was granted before "] = call._replace(holder="another")
+            wrong["without a granted claim"] = call._replace(sent_ns=claim.time_ns - 1)
+            wrong["without a granted claim "] = call._replace(holder="another")
             wrong["before it has applied its activation there"] = call._replace(sent_ns=claim.time_ns)
         for says, told in wrong.items():
             with it.breaks(ActivationBarrier, f"{told.node}/{told.boot} .*{says.strip()}"):
@@ -296,7 +296,7 @@ def test_no_effect_leaves_after_its_leader_has_stopped_leading() -> None:
         own, token = it.of(ActivationBarrier), it.call().token
         own.leaving(it.leader, "ledger", token)
         for node, told in ((it.leader, FencingToken(1, 2)), (it.follower, token)):
-            with it.breaks(ActivationBarrier, f"{node}, a .* of term 1, has a call leave for ledger with token {told}"):
+            with it.breaks(ActivationBarrier, f"{node}, a .* of term 1, sends a call to ledger with token {told}"):
                 own.leaving(node, "ledger", told)
 
 
@@ -306,7 +306,7 @@ def test_bounded_concurrency() -> None:
         client.under_way = client.concurrency
         own.leaving(it.leader, "ledger", token)
         client.under_way += 1
-        with it.breaks(BoundedConcurrency, f"{it.leader} has 2 calls under way at ledger, which takes 1"):
+        with it.breaks(BoundedConcurrency, f"{it.leader} has 2 calls in flight at ledger, which takes 1"):
             own.leaving(it.leader, "ledger", token)
 
 

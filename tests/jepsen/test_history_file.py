@@ -136,9 +136,9 @@ def test_the_kind_of_object(rows: list[dict[str, Any]], name: str) -> None:
 
 BAD_LINES = {
     b"{": "not JSON: Expecting property name enclosed in double quotes at column 2",
-    b"[1]": "a line is a JSON object, not an array",
-    b"7": "a line is a JSON object, not a whole number",
-    b"null": "a line is a JSON object, not null",
+    b"[1]": "a line must be a JSON object, not an array",
+    b"7": "a line must be a JSON object, not an integer",
+    b"null": "a line must be a JSON object, not null",
     b'{"a": NaN}': "not JSON: NaN is not a number",
     b'{"op": "read", "op": "read"}': "field 'op' appears twice",
     b'{"a": \xff}': "not UTF-8: byte 7 of the line",
@@ -160,36 +160,39 @@ def test_a_line_that_is_none(line: bytes) -> None:
 
 BAD_FIELDS: list[tuple[dict[str, Any], str]] = [
     *((({name: ...}), f"field {name!r} is missing") for name in READ),
-    ({"process": 1.5}, "field 'process' is a number with a fraction and not a whole number or a text"),
-    ({"process": True}, "field 'process' is true or false and not a whole number or a text"),
-    ({"key": None}, "field 'key' is null and not a text or a whole number"),
-    ({"op": 3}, "field 'op' is a whole number and not a text"),
+    ({"process": 1.5}, "field 'process' is a number with a fraction and not an integer or a string"),
+    ({"process": True}, "field 'process' is true or false and not an integer or a string"),
+    ({"key": None}, "field 'key' is null and not a string or an integer"),
+    ({"op": 3}, "field 'op' is an integer and not a string"),
     ({"op": "raed"}, "unknown op 'raed'; expected one of append, apply, cas, read, sappend, write"),
-    ({"invoke": "1"}, "field 'invoke' is a text and not a whole number"),
-    ({"invoke": 1.0}, "field 'invoke' is a number with a fraction and not a whole number"),
-    ({"return": True}, "field 'return' is true or false and not a whole number"),
-    ({"return": "2", "status": "info"}, "field 'return' is a text and not a whole number"),
-    ({"return": None}, "is ok and does not return"),
+    ({"invoke": "1"}, "field 'invoke' is a string and not an integer"),
+    ({"invoke": 1.0}, "field 'invoke' is a number with a fraction and not an integer"),
+    ({"return": True}, "field 'return' is true or false and not an integer"),
+    ({"return": "2", "status": "info"}, "field 'return' is a string and not an integer"),
+    ({"return": None}, "has status ok but no return time"),
     ({"return": 0}, "returns at 0, before it is invoked at 1"),
     ({"return": 0, "status": "fail"}, "returns at 0, before it is invoked at 1"),
     ({"status": "maybe"}, "unknown status 'maybe'; expected one of ok, fail, info, done"),
-    ({"status": None}, "field 'status' is null and not a text"),
-    ({"position": "4"}, "field 'position' is a text and not a whole number"),
+    ({"status": None}, "field 'status' is null and not a string"),
+    ({"position": "4"}, "field 'position' is a string and not an integer"),
     ({"op": "write"}, "field 'value' is missing"),
     ({"op": "cas", "to": 1}, "field 'from' is missing"),
     ({"op": "cas", "from": 1}, "field 'to' is missing"),
-    ({"op": "cas", "from": 1, "to": 1}, "`out` of a cas is true or false"),
-    ({"op": "cas", "from": 1, "to": 1, "out": 1}, "`out` of a cas is true or false"),
+    ({"op": "cas", "from": 1, "to": 1}, "`out` of a cas must be true or false"),
+    ({"op": "cas", "from": 1, "to": 1, "out": 1}, "`out` of a cas must be true or false"),
     ({"op": "cas", "from": 1, "to": 1, "out": ...}, "field 'out' is missing"),
     ({"op": "apply", "idem": "a"}, "field 'token' is missing"),
     ({"op": "apply", "token": 1}, "field 'idem' is missing"),
-    ({"op": "apply", "token": "1", "idem": "a"}, "`token` is a whole number, or incarnation and term"),
-    ({"op": "apply", "token": True, "idem": "a"}, "`token` is a whole number, or incarnation and term"),
-    ({"op": "apply", "token": {"term": "7"}, "idem": "a"}, "`token` is a whole number, or incarnation and term"),
-    ({"op": "apply", "token": -1, "idem": "a", "out": "stale"}, "`token` is a whole number from 0 on"),
-    ({"op": "apply", "token": 1, "idem": None}, "field 'idem' is null and not a text or a whole number"),
-    ({"op": "apply", "token": 1, "idem": "a", "out": "done"}, "`out` of an apply is one of accepted, duplicate, stale"),
-    ({"op": "sappend", "value": 1}, "`value` appended to a string is no string"),
+    ({"op": "apply", "token": "1", "idem": "a"}, "`token` must be an integer, or incarnation and term"),
+    ({"op": "apply", "token": True, "idem": "a"}, "`token` must be an integer, or incarnation and term"),
+    ({"op": "apply", "token": {"term": "7"}, "idem": "a"}, "`token` must be an integer, or incarnation and term"),
+    ({"op": "apply", "token": -1, "idem": "a", "out": "stale"}, "`token` must be a non-negative integer"),
+    ({"op": "apply", "token": 1, "idem": None}, "field 'idem' is null and not a string or an integer"),
+    (
+        {"op": "apply", "token": 1, "idem": "a", "out": "done"},
+        "`out` of an apply must be one of accepted, duplicate, stale",
+    ),
+    ({"op": "sappend", "value": 1}, "`value` appended to a string is not a string"),
 ]
 
 
@@ -206,12 +209,12 @@ def test_a_field_that_is_wrong(fields: dict[str, Any], says: str) -> None:
     [
         ([APPLY, row(process=1)], "h.jsonl:2: 'read' and 'apply' do not belong to one kind of object"),
         ([APPEND, row(op="cas", from_=1, to=1, out=True)], "h.jsonl:2: 'cas' and 'append' do not belong to one"),
-        ([APPEND, row(out="a"), row(out=["a"], process=2)], "h.jsonl:3: `out` is no string, and other operations say"),
-        ([SAPPEND, row(op="write", value=["a"])], "h.jsonl:2: `value` is no string, and other operations say"),
-        ([APPEND, row(out=3)], "h.jsonl:2: `out` is no list, and other operations say that this is one"),
+        ([APPEND, row(out="a"), row(out=["a"], process=2)], "h.jsonl:3: `out` is not a string, as the other operations require"),
+        ([SAPPEND, row(op="write", value=["a"])], "h.jsonl:2: `value` is not a string, as the other operations require"),
+        ([APPEND, row(out=3)], "h.jsonl:2: `out` is not a list, as the other operations require"),
         (
             [APPLY, {**APPLY, "process": 1, "token": {"incarnation": "1", "term": "1"}}],
-            "h.jsonl:2: tokens are whole numbers, or all of them incarnation and term",
+            "h.jsonl:2: tokens must be all integers or all (incarnation, term) pairs",
         ),
         (
             [row(return_=5), row(invoke=3, return_=9)],
@@ -225,7 +228,7 @@ def test_a_field_that_is_wrong(fields: dict[str, Any], says: str) -> None:
         ([row(return_=5, status="fail"), row(invoke=3, return_=9)], "h.jsonl:2: process 0 is invoked at 3, while"),
         (
             [row(position=4), row(process=1, position=4, key="y")],
-            'h.jsonl:2: position 4 holds another one: process 0 read() = null [1, 2] at position 4',
+            'h.jsonl:2: position 4 is already taken by: process 0 read() = null [1, 2] at position 4',
         ),
     ],
 )  # fmt: skip
@@ -283,7 +286,7 @@ def test_a_history_in_memory_is_held_to_the_same() -> None:
         (good._replace(op="apply"), "'apply' is not an operation of a register, which has cas, read, write"),
         (good._replace(return_=0), "returns at 0, before it is invoked at 1"),
         (good._replace(op="cas", value=(1, 2)), "a cas needs `from` and `to`"),
-        (good._replace(op="write", value=bytearray()), "bytearray is no JSON value"),
+        (good._replace(op="write", value=bytearray()), "bytearray is not a JSON value"),
     ):
         with pytest.raises(HistoryInvalid) as caught:
             check([bad], model)

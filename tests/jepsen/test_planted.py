@@ -118,10 +118,10 @@ FAULTS = (
         by_hand,
     ),
     # -- the search
-    Fault("the memory forgets the state", search._Search._was_met, "(done, state)", "(done, None)", by_hand),
+    Fault("the memory forgets the state", search._Search._was_visited, "(done, state)", "(done, None)", by_hand),
     Fault(
         "the memory takes more unknown outcomes for fewer",
-        search._Search._was_met,
+        search._Search._was_visited,
         "not before & ~used",
         "not used & ~before",
         by_hand,
@@ -129,14 +129,14 @@ FAULTS = (
     Fault("twins ask for anything", search._twins, "(operation.op, operation.value)", "(operation.op, None)", by_hand),
     Fault(
         "a return taken out is never put back",
-        search._Search._take_back,
-        "self._put_back(self._n + i)",
+        search._Search._backtrack,
+        "self._relink(self._n + i)",
         "pass",
         by_hand,
     ),
     Fault(
         "what was forced is tried otherwise, what was chosen is not",
-        search._Search._take_back,
+        search._Search._backtrack,
         "if not forced:",
         "if forced:",
         by_hand,

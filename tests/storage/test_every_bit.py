@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from fencepost.jepsen.crashes.judge import log_difference, opened
-from fencepost.jepsen.crashes.life import Life, little_in_advance
+from fencepost.jepsen.crashes.life import Life, small_preallocation
 from fencepost.jepsen.crashes.plan import Plan, State, Writes, make_plan
 from fencepost.jepsen.proof.planting import planted
 from fencepost.jepsen.sim.disk import Image, SimDisk
@@ -120,7 +120,7 @@ def batch_of(plan: Plan, acknowledged: int) -> int:
 
 @pytest.fixture(scope="module", params=["closed", "killed"])
 def files(request: pytest.FixtureRequest) -> Iterator[Files]:
-    with little_in_advance():
+    with small_preallocation():
         yield live(closed=request.param == "closed")
 
 
@@ -221,7 +221,7 @@ def test_s10_every_bit_and_every_length_is_refused_or_repaired(
 
 def test_a_killed_log_is_repaired_in_its_last_record_and_nowhere_else() -> None:
     """The promise is no empty one: there are bits in each of its parts."""
-    with little_in_advance(), logging_to(lambda level, event: None):
+    with small_preallocation(), logging_to(lambda level, event: None):
         files = live(closed=False)
         content = files.image[files.last_segment]
         assert content
@@ -234,7 +234,7 @@ def test_a_killed_log_is_repaired_in_its_last_record_and_nowhere_else() -> None:
 def test_a_checksum_that_is_not_compared_is_found_out() -> None:
     unchecked = "if len(padded) != end - start:"
     checked = "if len(padded) != end - start or google_crc32c.value(padded) != header.body_check:"
-    with little_in_advance(), logging_to(lambda level, event: None):
+    with small_preallocation(), logging_to(lambda level, event: None):
         files = live(closed=False)
         with planted(record_at, checked, unchecked), pytest.raises(AssertionError):
             damage_all(files, STRIDE)

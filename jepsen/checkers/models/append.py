@@ -17,15 +17,14 @@ class Beyond(Enum):
 
 
 BEYOND = Beyond.BEYOND
-"""Longer than all that was ever read: however it goes on, no read can tell the orders apart any more."""
+"""Any state longer than the longest value read. No read can distinguish such states."""
 
 
 class Append:
-    """Empty at first; null and empty are the same to it. ``append`` and ``sappend`` both append.
+    """Initially empty; null counts as empty. ``append`` and ``sappend`` are synonyms.
 
-    ``longest`` is what :meth:`narrowed` found out: where nothing is ever replaced, each state is the
-    beginning of every later one, so it is also a beginning of the longest value read, or longer than it.
-    Without that, concurrent appends would be tried in each of their orders before a read is asked.
+    :meth:`narrowed` sets ``longest`` to the longest value read. Without writes, every state must be a prefix of it or
+    longer than it. This avoids trying every permutation of concurrent appends before reaching a read.
     """
 
     operations = frozenset({"read", "write", "append", "sappend"})
@@ -58,13 +57,13 @@ class Append:
         if operation.op == "read":
             if operation.status is not Status.OK or operation.out is None or self._fits(operation.out):
                 return ""
-            return f"`out` is no {self.name}, and other operations say that this is one"
+            return f"`out` is not a {self.name}, as the other operations require"
         if operation.op == "write":
             if operation.value is None or self._fits(operation.value):
                 return ""
-            return f"`value` is no {self.name}, and other operations say that this is one"
+            return f"`value` is not a {self.name}, as the other operations require"
         if self._kind is str and not isinstance(operation.value, str):
-            return "`value` appended to a string is no string"
+            return "`value` appended to a string is not a string"
         return ""
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
@@ -96,7 +95,7 @@ class Append:
         return value
 
     def _bounded(self, state: str | tuple[Hashable, ...]) -> Hashable:
-        """The state as narrowing sees it: as it is, BEYOND, or a way that leads nowhere."""
+        """The narrowed state: unchanged, BEYOND or IMPOSSIBLE."""
         longest = self._longest
         if longest is None:
             return state
@@ -106,7 +105,7 @@ class Append:
 
 
 def _first(replaced: Sequence[Operation], others: Sequence[Operation]) -> bool:
-    """Whether there is one replacement, certain, and before all else: how a recording may begin."""
+    """Whether the only write succeeded before all other operations, as an initialization does."""
     if len(replaced) != 1 or replaced[0].status is not Status.OK or replaced[0].return_ is None:
         return False
     end = replaced[0].return_

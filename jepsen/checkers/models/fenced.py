@@ -19,16 +19,14 @@ class FenceState(NamedTuple):
 
 
 class Alone(NamedTuple):
-    """In place of an :class:`ApplyValue` whose operation id no other operation bears: nobody can tell whether
-    it was remembered."""
+    """Replaces an :class:`ApplyValue` whose id is unique in the history and so need not be remembered."""
 
     rank: tuple[int, int]
 
 
 class Fenced:
-    """The fence is asked before the memory of ids: a stale leader hears *stale* about its own finished
-    operation too. Equal tokens pass, a higher one is stored whether or not the id is new
-    (docs/guarantees.md)."""
+    """The fence is checked before deduplication, so a stale leader gets *stale* even for its own finished operation.
+    Equal tokens pass, and a higher one is stored whether or not the id is new (docs/guarantees.md)."""
 
     name = "fenced"
     operations = frozenset({"apply"})
@@ -57,11 +55,11 @@ class Fenced:
             return "an apply needs `token` and `idem`"
         token, idem = operation.value
         if isinstance(token, bool) or min(operation.value.rank) < 0:
-            return "`token` is a whole number from 0 on, or incarnation and term"
+            return "`token` must be a non-negative integer, or incarnation and term"
         if isinstance(idem, bool):
-            return "`idem` is a text or a whole number"
+            return "`idem` must be a string or an integer"
         if operation.status is Status.OK and operation.out not in tuple(Answer):
-            return f"`out` of an apply is one of {', '.join(Answer)}"
+            return f"`out` of an apply must be one of {', '.join(Answer)}"
         return ""
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:

@@ -1,4 +1,4 @@
-"""What a sequential object has to say for the search: its state, and what an operation does to it."""
+"""The sequential specification that a history is checked against."""
 
 from __future__ import annotations
 
@@ -20,10 +20,9 @@ IMPOSSIBLE = Impossible.IMPOSSIBLE
 
 
 class Model(Protocol):
-    """A deterministic object at one key. Pure: a state never changes, a step gives another one.
+    """A deterministic object at one key, with immutable states.
 
-    Operations come frozen (``values.freeze``); those whose answer is not known (INFO, DONE) are
-    stepped without comparing it.
+    Operations are frozen (``values.freeze``). The results of INFO and DONE operations are unknown and not compared.
     """
 
     @property
@@ -31,7 +30,7 @@ class Model(Protocol):
 
     @property
     def operations(self) -> frozenset[str]:
-        """The names (``Operation.op``) that it knows."""
+        """The supported values of ``Operation.op``."""
         ...
 
     @property
@@ -42,18 +41,17 @@ class Model(Protocol):
         ...
 
     def observes(self, operation: Operation) -> bool:
-        """Whether it leaves **every** state in which it is possible as it was: a read, a cas that did not
-        hold. The search places such an operation as soon as it fits and never elsewhere."""
+        """Whether the operation is read-only in **every** state that allows it, like a read or a failed cas. The search
+        places these as soon as they fit."""
         ...
 
     def complaint(self, operation: Operation) -> str:
-        """Why an operation, not frozen, is none of this object; empty when it is one."""
+        """Why an unfrozen operation is invalid for this model; empty if it is valid."""
         ...
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
-        """The same question, smaller: a model and operations, one for each of ``operations`` (frozen, of one
-        key, all of them), that have the same orders as answers. What nobody can tell apart is made one, and
-        what leads nowhere is seen sooner. May be model and operations as they are."""
+        """An equivalent problem that is cheaper to search, given all frozen operations of one key. Operations map one
+        to one and keep their linearizations. May return the model and operations unchanged."""
         ...
 
     def shown(self, state: Hashable) -> object:
@@ -61,6 +59,5 @@ class Model(Protocol):
         ...
 
     def remarks(self, operations: Sequence[Operation]) -> list[str]:
-        """What is wrong with the operations of one key (not frozen), in words, as far as it can be seen without
-        a search. Each remark is a proof that the history is illegal."""
+        """Violations found without a search in one key's unfrozen operations. Each proves the history illegal."""
         ...

@@ -21,7 +21,7 @@ UNSEEN = Unseen.UNSEEN
 
 
 class Register:
-    """Holds one JSON value, null at first. A cas that does not hold is an ordinary answer."""
+    """Holds one JSON value, initially null. A failed cas is a normal result."""
 
     name = "register"
     operations = frozenset({"read", "write", "cas"})
@@ -50,11 +50,11 @@ class Register:
         if not isinstance(operation.value, CasValue):
             return "a cas needs `from` and `to`"
         if operation.status is Status.OK and not isinstance(operation.out, bool):
-            return "`out` of a cas is true or false"
+            return "`out` of a cas must be true or false"
         return ""
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
-        """Values that nobody read and no cas compared with are one to everybody."""
+        """Merge all values that are never read or compared."""
         seen = {operation.out for operation in operations if operation.op == "read"}
         seen |= {operation.value.from_ for operation in operations if isinstance(operation.value, CasValue)}
 

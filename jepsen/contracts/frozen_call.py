@@ -7,14 +7,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from .node import Call, Said, Word
+from .node import Call, Reply, Status
 
-Script = Callable[[], list[Said]]
+Script = Callable[[], list[Reply]]
 T = TypeVar("T")
 
 
 @dataclass
-class Standing:
+class FrozenCall:
     """A node frozen in ``call``. With ``if_needed`` it is resumed only if it blocks the others."""
 
     resume: Callable[[], object]
@@ -23,28 +23,28 @@ class Standing:
     bound_s: float
     if_needed: bool = False
 
-    def while_standing(self, script: Script) -> tuple[list[Said], Said]:
+    def while_frozen(self, script: Script) -> tuple[list[Reply], Reply]:
         """Run ``script`` and return its outcomes and the frozen call's outcome.
 
         The node resumes after at most ``patience_s``. A script that failed is then retried once.
         """
-        running = Aside(script)
-        said = running.wait(self.patience_s)
-        if self.if_needed and said is not None and _all_done(said):
-            return said, Said(Word.ENDED)
+        running = Background(script)
+        replies = running.wait(self.patience_s)
+        if self.if_needed and replies is not None and _all_done(replies):
+            return replies, Reply(Status.ENDED)
         self.resume()
         late = self.call.wait(self.bound_s)
-        said = running.wait(self.bound_s * 3)
-        if said is None:
-            return [Said(Word.SILENT, why="it never finished")], late
-        return (said if _all_done(said) else script()), late
+        replies = running.wait(self.bound_s * 3)
+        if replies is None:
+            return [Reply(Status.SILENT, why="it never finished")], late
+        return (replies if _all_done(replies) else script()), late
 
 
-def _all_done(said: list[Said]) -> bool:
-    return all(each.word is Word.DONE for each in said)
+def _all_done(replies: list[Reply]) -> bool:
+    return all(each.status is Status.DONE for each in replies)
 
 
-class Aside(Generic[T]):
+class Background(Generic[T]):
     """Runs a function on a daemon thread."""
 
     def __init__(self, work: Callable[[], T]) -> None:
