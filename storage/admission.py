@@ -1,7 +1,6 @@
-"""What a write has to be to follow the one before it.
+"""Checks that each write follows the previous one.
 
-A write that does not fit is a bug of the caller, stopped before it reaches the disk: there it would be
-found at the next start, as damage.
+An inconsistent write is a bug in the caller. On disk it would look like corruption at the next start.
 """
 
 from __future__ import annotations
@@ -24,10 +23,7 @@ class Admission:
         self.commit_index = state.commit_index
 
     def admit(self, write: Persist) -> None:
-        """Constant time: the whole log is checked when it is read, this only where writes meet.
-
-        Raises AssertionError.
-        """
+        """Check the write's boundaries in constant time; recovery checks every entry. Raises AssertionError."""
         sequence, hard_state, truncate_from, entries, commit_index, reset, compact_to = write
         if sequence <= self.sequence:
             raise AssertionError(f"write {sequence} after write {self.sequence}")

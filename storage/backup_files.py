@@ -1,4 +1,4 @@
-"""A saved snapshot, outside of every data directory: one file that says whose it is and of which moment.
+"""Reads and writes backups: self-contained snapshot files outside any data directory.
 
 The file is a header and the contents of a snapshot as they are. The header, big-endian, is padded with
 zeros to a multiple of 512 bytes::
@@ -6,7 +6,7 @@ zeros to a multiple of 512 bytes::
     magic "fencebak" | version u16 | header bytes u32 | length u32, body | zeros | CRC-32C u32 of all before it
 
 The body is a msgpack map (:class:`BackupLabel`). Size and checksum of the contents are known only behind
-the last of them, so the header is written last; until then its place holds zeros, which are no header.
+the last of them, so the header is written last; until then its place holds zeros, which are invalid.
 The file gets its name when all of it is synced, so what has the name is whole.
 """
 
@@ -108,7 +108,7 @@ def encode_backup_header(label: BackupLabel) -> bytes:
 
 
 def read_backup(disk: Disk, path: Path) -> BackupFile:
-    """The label of a saved snapshot; its contents are not looked at.
+    """Read a backup's label without checking its contents.
 
     Raises NotFound, SnapshotForeign, SnapshotDamaged, StorageFormatUnknown, StorageError.
     """
@@ -118,7 +118,7 @@ def read_backup(disk: Disk, path: Path) -> BackupFile:
             f"{path} is not a saved snapshot: wrong magic number",
             next_step="use a file written by `fencepost snapshot save`",
         )
-    # Before length and checksum: a newer version may have another layout behind these two fields.
+    # Check the version first, because a newer format may lay out the rest differently.
     version = int.from_bytes(data[8:10], "big")
     if version > VERSION:
         raise StorageFormatUnknown(

@@ -1,12 +1,10 @@
-"""The segments as a chain: the manifest that counts them, the roll that lengthens it, the trim that shortens it.
+"""The chain of segments: its manifest, rolling to a new segment, and trimming old ones.
 
-The manifest names the first segment that the log is read from and the highest one in use, so that a
-lost segment is seen at either end: without it, a log that was trimmed and a log that lost its first
-segment would look the same.
+The manifest names the first and last segment, so that a loss at either end is detected. Without it a trimmed log would
+look like one that lost its first segment.
 
-Both ends move by the same rule, that a crash between two steps leaves the old chain or the new one
-(S14). A new segment is made durable, then named in the manifest, then used. Old ones are struck from
-the manifest, and only when that is durable deleted or recycled; what a crash leaves of them is deleted later.
+A crash leaves either the old chain or the new one. A new segment is synced, added to the manifest and only then used.
+An old one is durably removed from the manifest before it is deleted or recycled; leftovers are deleted later.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ VERSION = 2
 
 class Manifest(NamedTuple):
     first: int
-    """The segment that the log is read from. What is before it is no part of the log any more."""
+    """The first segment of the log. Earlier ones are obsolete."""
     last: int
     """The highest segment number that has been in use."""
 
@@ -77,10 +75,7 @@ def roll(
     first: int,
     room: Room,
 ) -> ActiveSegment:
-    """Finish a segment and go on in a new one: new file, its name, the manifest, then use.
-
-    The new file is the spare one, where there is one.
-    """
+    """Finish a segment and start the next, from the spare if there is one. The order is file, name, manifest, use."""
     active.finish()
     directory = active.path.parent
     number = active.header.number + 1

@@ -1,4 +1,4 @@
-"""Reading all of a data directory and checking it, without a lock and without a write."""
+"""Verifies a whole data directory without locking or changing it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .statefiles import read_state
 
 
 class Checked(NamedTuple):
-    """A data directory in which nothing is wrong."""
+    """The contents of a verified data directory."""
 
     identity: Identity
     boot: int

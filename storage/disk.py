@@ -1,11 +1,10 @@
-"""The file operations that storage uses, as a Protocol, and the real ones.
+"""The file operations that storage uses, as a protocol and a real implementation.
 
-Nothing else in storage opens, writes, syncs or names a file, so that a simulated disk that loses
-what was not synced can take the place of the real one. The set is narrow on purpose: every
-operation in it has to be given a meaning under power loss.
+All of storage goes through them, so that a simulated disk can lose unsynced data. The set is small because each
+operation needs defined behavior under power loss.
 
-Every method raises :class:`OSError` as the operating system gave it. None retries: after a failed
-sync the kernel may call the lost pages clean, and a second sync would succeed over a hole (S12).
+Methods raise :class:`OSError` unchanged and never retry: after a failed sync the kernel may mark the lost pages clean,
+and a second sync would falsely succeed.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ class File(Protocol):
     """An open regular file. Offsets and sizes are bytes."""
 
     def write_at(self, offset: int, buffers: Sequence[Buffer]) -> int:
-        """Write the buffers one after another; how many bytes were taken, which may be fewer."""
+        """Write the buffers in order. Returns the bytes written, which may be fewer."""
 
     def sync_data(self) -> None:
         """Make the bytes durable, and the size if it grew (``fdatasync``)."""
 
     def sync(self) -> None:
-        """Make bytes and all metadata durable, a cut included (``fsync``)."""
+        """Make data and all metadata durable, including a truncation (``fsync``)."""
 
     def truncate(self, size: int) -> None: ...
 
@@ -57,7 +56,7 @@ class Disk(Protocol):
         """Make one directory. Its name is durable only after a sync of its parent."""
 
     def sync_directory(self, path: Path) -> None:
-        """Make created, renamed and removed names in ``path`` durable (S14)."""
+        """Make created, renamed and removed names in ``path`` durable."""
 
     def read(self, path: Path) -> bytes: ...
 
@@ -65,10 +64,10 @@ class Disk(Protocol):
         """Up to ``length`` bytes from ``offset`` on; fewer only where the file ends."""
 
     def size(self, path: Path) -> int:
-        """Bytes of a file."""
+        """The file's size in bytes."""
 
     def free_bytes(self, path: Path) -> int:
-        """How many bytes can still be written to the file system that ``path`` is on, as far as it knows."""
+        """The space available on the file system of ``path``."""
 
     def open(self, path: Path, *, create: bool) -> File:
         """Open for writing. With ``create`` the file must not exist, without it it must."""
@@ -83,10 +82,7 @@ class Disk(Protocol):
 
 
 def write_fully(file: File, offset: int, buffers: Sequence[Buffer]) -> int:
-    """Write all of the buffers, through short writes; how many bytes that were (S13).
-
-    A write that takes nothing and reports no error is an error, not a reason to loop.
-    """
+    """Write all buffers despite short writes, and return the total. A write without progress is an error."""
     total = sum(map(len, buffers))
     written = file.write_at(offset, buffers)
     while written < total:
@@ -98,7 +94,7 @@ def write_fully(file: File, offset: int, buffers: Sequence[Buffer]) -> int:
 
 
 def _behind(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
-    """What is left of the buffers when so many bytes of them are written. Copies nothing."""
+    """The buffers after their first ``written`` bytes, without copying."""
     for number, buffer in enumerate(buffers):
         if written < len(buffer):
             return [memoryview(buffer)[written:], *buffers[number + 1 :]]
@@ -107,7 +103,7 @@ def _behind(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
 
 
 class RealFile:
-    """:class:`File` over a descriptor. Python's own buffers are nowhere on the way (S13)."""
+    """An unbuffered :class:`File` over a descriptor."""
 
     __slots__ = ("_descriptor",)
 
@@ -141,8 +137,7 @@ class RealLock:
         self._descriptor = descriptor
 
     def release(self) -> None:
-        # The file stays: were it removed, a second opener could lock the removed one and a third
-        # a new one, side by side.
+        # Keep the file. Otherwise one process could lock the unlinked file while another locks a new one.
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -200,7 +195,7 @@ class RealDisk:
             # flock and not fcntl's record locks: those vanish when any descriptor of the file is
             # closed anywhere in the process, and do not keep out a second open of one process.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # The note is for people: a disk without room for it keeps nobody out.
+            # The note is informational, so a full disk must not prevent locking.
             with contextlib.suppress(OSError):
                 os.ftruncate(descriptor, 0)
                 os.pwrite(descriptor, note.encode(), 0)

@@ -1,7 +1,4 @@
-"""Operating-system errors and damage, as errors of the house's tree.
-
-Every text names the file, so that an operator does not have to guess which of several disks it is.
-"""
+"""Converts OS errors and corruption to fencepost errors. Every message names the file."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ _NEXT_STEP = {
 
 
 def is_full(error: OSError) -> bool:
-    """No space or no quota left: the one failure that an operator mends without a new disk."""
+    """Whether space or quota ran out."""
     return error.errno in _FULL
 
 
@@ -43,7 +40,7 @@ LOST_NODE = (
     "do not edit or delete files; restore the intact directory if you have it. Otherwise replace this node: "
     "the cluster continues while a majority is up; fencepost explain STORAGE_CORRUPT"
 )
-"""Not to be mended by hand: a wiped member must not vote under its old name (S21)."""
+"""Manual repair is unsafe: a wiped member must not vote under its old id."""
 
 
 def corrupt(path: Path, offset: int, index: int, what: str) -> StorageCorrupt:

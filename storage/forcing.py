@@ -1,19 +1,16 @@
-"""Forced recovery: one node of a cluster that has lost its majority goes on alone, in a new incarnation.
+"""Forced recovery: after the loss of a majority, one node continues alone in a new incarnation.
 
-What only the lost nodes had is lost, and what this node has becomes the truth, even where it was not
-known to be committed. Nobody but a person can decide that. What makes it safe for everything outside is
-the incarnation: whatever of the old cluster comes back is refused by this node and its successors, and
-its tokens by the resources.
+Entries that only the lost nodes had are gone, and all of this node's entries are kept, even uncommitted ones, so an
+operator must decide. The new incarnation makes nodes reject survivors of the old cluster, and resources reject their
+tokens.
 
-In this order, each step durable before the next; run again after a crash, every step that is done is
-passed over:
+Each step is durable before the next, and a rerun after a crash skips completed steps:
 
-1. ``recovering`` says what is being done. From here on no node starts on the directory.
-2. The log gets an entry with the new configuration, in a term that nobody has used.
-3. Whom this node has met is forgotten: nodes of the old incarnation are refused by that alone, and their
-   ids may be used again, with empty directories.
-4. ``identity`` gets the new incarnation.
-5. ``recovering`` is removed.
+1. Write the plan to ``recovering``, which stops nodes from starting on the directory.
+2. Append the new configuration in a new term.
+3. Forget the peers' instance ids, so that their node ids can be reused with empty directories.
+4. Write the new incarnation to ``identity``.
+5. Remove ``recovering``.
 """
 
 from __future__ import annotations
@@ -42,10 +39,10 @@ _log = get_logger("fencepost.storage")
 
 
 class Prospect(NamedTuple):
-    """What a forced recovery of a directory would go on with, and how."""
+    """The state from which a forced recovery would continue."""
 
     identity: Identity
-    """As it is."""
+    """The current identity."""
     incarnation: int
     """The new one."""
     hard_state: HardState
@@ -65,7 +62,7 @@ class Recovering(NamedTuple):
 
     incarnation: int
     entry: Entry
-    """The configuration, in the log's next place."""
+    """The configuration entry to append."""
 
     def body(self) -> dict[str, Any]:
         return {"incarnation": self.incarnation, "entry": list(self.entry)}
@@ -86,7 +83,7 @@ class Recovering(NamedTuple):
 
 
 def recovered_configuration(node_id: str, learners: Mapping[str, str], retired: tuple[str, ...]) -> Configuration:
-    """``node_id`` alone decides; ``learners``, peer address by node id, get the log from it."""
+    """Make ``node_id`` the only voter. ``learners`` maps node ids to peer addresses."""
     others = {node: address for node, address in learners.items() if node != node_id}
     addresses = tuple(sorted((node, address) for node, address in learners.items() if address))
     kept = tuple(node for node in retired if node not in learners and node != node_id)
@@ -94,7 +91,7 @@ def recovered_configuration(node_id: str, learners: Mapping[str, str], retired: 
 
 
 def look(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0) -> Prospect:
-    """What :func:`force_recovery` would go on with. Reads only, takes no lock.
+    """Preview :func:`force_recovery` without locking or writing.
 
     Raises ConfigurationError for an ``incarnation`` that is not higher, DirectoryMismatch, StorageCorrupt,
     StorageFormatUnknown, StorageError.
@@ -119,7 +116,7 @@ def look(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation:
 
 
 def _superseded(log: Recovered, snapshot: Snapshot) -> bool:
-    """The snapshot was received and published, and the log was not told any more (S15)."""
+    """Whether the node crashed between publishing a received snapshot and resetting its log."""
     if snapshot.last_index <= log.previous_index:
         return False
     if snapshot.last_index > log.last_index:
@@ -144,11 +141,10 @@ def force_recovery(
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
 ) -> Prospect:
-    """Let the node of this stopped directory go on alone, and say from where it does.
+    """Recover a stopped node's directory, and return the state from which it continues.
 
-    ``configure(prospect)`` gives the new configuration; it is not asked where an earlier run is completed.
-    ``incarnation`` is the new one, 0 for the next. Raises DirectoryLocked, StorageFull and what :func:`look`
-    raises; after any of it, it may be run again.
+    ``configure`` returns the new configuration, and is not called when resuming. An ``incarnation`` of 0 means the next
+    one. Raises DirectoryLocked, StorageFull and the errors of :func:`look`; it is safe to retry after any of them.
     """
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk

@@ -1,8 +1,7 @@
-"""Making an empty directory ours, and the identity that says so.
+"""Formats an empty data directory and writes its identity.
 
-``identity`` gets its name last: before that the directory holds ``identity.new``, which allows
-formatting to start over after a kill (S56), and which never stands next to a log in use. While a
-saved snapshot is restored it is ``identity.restoring``, which no node starts on (``restoring``).
+The identity is renamed into place last. Until then it is ``identity.new``, which lets formatting start over after a
+crash and never coexists with a used log. During a restore it is ``identity.restoring``, on which no node starts.
 """
 
 from __future__ import annotations
@@ -36,9 +35,9 @@ IDENTITY = "identity"
 IDENTITY_FORMAT = 2
 FORMATTING = "identity.new"
 RESTORING = "identity.restoring"
-"""What :mod:`.restoring` has begun and not finished."""
+"""Marks an unfinished restore."""
 RECOVERING = "recovering"
-"""What :mod:`.forcing` has begun and not finished."""
+"""Marks an unfinished forced recovery."""
 BOOT = "boot"
 INSTANCES = "instances"
 LOG = "log"
@@ -52,7 +51,7 @@ class Identity(NamedTuple):
     instance_id: str
     """32 hexadecimal digits."""
     voters: tuple[str, ...]
-    """The voters at formatting. What the log says since then is newer (S57)."""
+    """The initial voters. Configurations in the log override them."""
     level: int = 1
     """The highest feature level that the node has applied."""
 
@@ -118,7 +117,7 @@ def names_in(disk: Disk, directory: Path) -> frozenset[str]:
 
 
 def refuse_unfinished(disk: Disk, root: Path) -> None:
-    """Raise DirectoryUnfinished if the directory is halfway between what it was and what it is to be."""
+    """Raise DirectoryUnfinished if a restore or forced recovery was interrupted."""
     names = names_in(disk, root)
     if RECOVERING in names:
         raise DirectoryUnfinished(
@@ -133,10 +132,9 @@ def refuse_unfinished(disk: Disk, root: Path) -> None:
 
 
 def refuse_orphaned(disk: Disk, root: Path) -> None:
-    """Raise IdentityMissing if a directory without an identity has been in use.
+    """Raise IdentityMissing if a directory without an identity has been used.
 
-    Without its identity nobody knows whose votes and entries these are, and starting over would
-    give them up under an old name (S21).
+    Reformatting it would discard votes and entries while keeping the node id.
     """
     names = names_in(disk, root)
     if FORMATTING not in names:
@@ -177,9 +175,9 @@ def format_directory(
     marker: str = FORMATTING,
     fill: Callable[[], None] = lambda: None,
 ) -> None:
-    """Make an empty directory ours. Every step is durable before the next; the identity's name is last.
+    """Format an empty directory, making each step durable before the next.
 
-    ``marker`` is the name that the identity has until then. ``fill()`` is called before it gets its own.
+    The identity is written as ``marker``, and renamed into place after ``fill()`` returns.
     """
     instance = bytes.fromhex(identity.instance_id)
     log_path = root / LOG
@@ -205,7 +203,7 @@ def format_directory(
 
 
 def _clear_log(disk: Disk, log_path: Path) -> None:
-    """An empty log directory, whatever an interrupted formatting left (S56). Only after `_refuse_orphaned`."""
+    """Empty the log directory after an interrupted format. Call :func:`refuse_orphaned` first."""
     if not is_directory(disk, log_path):
         disk.make_directory(log_path)
         return

@@ -11,7 +11,7 @@
     DIR/snapshots/   what took the place of entries that the log gave up
 
 The **instance id** is random and made with the directory: a node that comes back with a wiped disk
-has another one, and its peers remember (S21). ``identity`` gets its name last, so a kill in the
+has another one, and its peers remember. ``identity`` gets its name last, so a kill in the
 middle of formatting leaves a directory that is formatted again, and an ``identity`` that is there
 proves that everything else was.
 """
@@ -110,14 +110,13 @@ class DataDirectory:
         recovering: bool = False,
         reserve_bytes: int = RESERVE_BYTES,
     ) -> DataDirectory:
-        """Lock the directory and make sure that it is this node's; format it if it is empty or missing.
+        """Lock the directory and check that it belongs to this node. Formats it if it is empty or missing.
 
-        ``voters`` and ``incarnation`` are those that an empty one begins with; one that is there keeps its own.
-        ``recovering``: it may be in the middle of a forced recovery. ``reserve_bytes`` are held for the day
-        when the disk is full; 0 for none.
-        Raises DirectoryLocked, DirectoryOfOtherNode, DirectoryOfOtherCluster, DirectoryOccupied (foreign
-        files), DirectoryUnfinished, StorageFormatUnknown (a newer version's; nothing was touched),
-        StorageCorrupt, IdentityMissing among it, StorageFull, StorageError.
+        ``voters`` and ``incarnation`` apply only to a new directory. ``recovering`` allows an unfinished forced
+        recovery. ``reserve_bytes`` are set aside for a full disk (0: none). Raises DirectoryLocked,
+        DirectoryOfOtherNode, DirectoryOfOtherCluster, DirectoryOccupied (foreign files), DirectoryUnfinished,
+        StorageFormatUnknown (nothing was changed), StorageCorrupt (including IdentityMissing), StorageFull,
+        StorageError.
         """
         root = Path(path).absolute()
         disk = RealDisk() if disk is None else disk
@@ -158,10 +157,10 @@ class DataDirectory:
         return dict(self._instances)
 
     def remember_instance(self, node_id: str, instance_id: str) -> None:
-        """Remember under which instance a peer was met; durable when this returns (S21).
+        """Durably record a peer's instance id.
 
-        The first one stays: a node id with another instance is a different disk under an old name,
-        and raises DirectoryMismatch. Raises StorageFull or StorageError if it cannot be written.
+        Raises DirectoryMismatch if the peer had a different one, which means that its disk was replaced. Raises
+        StorageFull or StorageError if the write fails.
         """
         known = self._instances.get(node_id)
         if known == instance_id:
@@ -199,7 +198,7 @@ def read_identity(disk: Disk, root: Path) -> Identity:
 
 
 def make_root(disk: Disk, root: Path) -> None:
-    """Make the directory and what is missing above it, each name durable before the next (S14)."""
+    """Make the directory and what is missing above it, each name durable before the next."""
     missing: list[Path] = []
     place = root
     try:
@@ -233,7 +232,7 @@ def _refuse_foreign(disk: Disk, root: Path) -> None:
 
 
 def _refuse_other(root: Path, identity: Identity, cluster_id: str, node_id: str) -> None:
-    """Refuse a directory of another node or cluster, naming both (S57)."""
+    """Refuse a directory of another node or cluster, naming both."""
     if identity.node_id != node_id:
         raise DirectoryOfOtherNode(
             f"{root} belongs to node {identity.node_id} and was opened as node {node_id}",
@@ -268,7 +267,7 @@ def _holder(disk: Disk, path: Path) -> str:
     return f" ({note[:80]})" if note else ""
 
 
-# -- what is there ----------------------------------------------------------------------------------
+# -- reading state files ----------------------------------------------------------------------------
 
 
 def _read_optional(disk: Disk, path: Path) -> bytes | None:
@@ -314,7 +313,7 @@ def _count(value: Any) -> int:
 
 
 def _free_bytes(disk: Disk, root: Path) -> int:
-    """0 where the file system does not tell."""
+    """0 if unknown."""
     try:
         return disk.free_bytes(root)
     except OSError:

@@ -1,4 +1,4 @@
-"""Telling whoever waits for a long recovery how far it has come."""
+"""Logs the progress of a long recovery."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from ..raft.logs import get_logger
 _log = get_logger("fencepost.storage")
 
 PROGRESS_EVERY_S = 2.0
-"""A recovery that takes longer says so often how far it is."""
+"""The interval between log lines."""
 
 
 class Progress:
-    """Of the recovery of the log in ``directory``, which has so many segments."""
+    """Progress through the ``segments`` segments in ``directory``."""
 
     def __init__(self, directory: Path, segments: int) -> None:
         self._directory = directory

@@ -1,7 +1,7 @@
-"""Reading a data directory that is not ours to open: no lock, no write, no repair.
+"""Reads a data directory without locking, writing or repairing it.
 
-For checks and for ``log`` commands. The directory may be in use: what is read is then the log as it
-was at some moment, and its end may not have been synced yet.
+Used by checks and ``log`` commands. If the node is running, the result is a recent state of the log, whose end may not
+be synced yet.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from .snapshot_files import Owner, SnapshotFile
 from .snapshots import find_newest
 
 ATTEMPTS = 3
-"""A file that is read while it is written may show a later record and not yet the one before it.
-Damage is still there the next time."""
+"""A running node's files can look corrupt: a read may see a later record before an earlier one, or a snapshot may be
+replaced meanwhile. Real corruption persists."""
 
 
 def read_log(path: str | os.PathLike[str], disk: Disk | None = None) -> Recovered:
@@ -44,10 +44,7 @@ def read_log(path: str | os.PathLike[str], disk: Disk | None = None) -> Recovere
 
 
 def read_snapshot(path: str | os.PathLike[str], disk: Disk | None = None) -> Snapshot | None:
-    """The label of the newest snapshot in the data directory ``path``; its contents are not looked at.
-
-    Raises as :func:`read_log`.
-    """
+    """The label of the newest snapshot, without checking its contents. Raises as :func:`read_log`."""
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk
     identity = read_identity(disk, root)
@@ -68,9 +65,9 @@ def _label(file: SnapshotFile | None) -> Snapshot | None:
 
 
 async def load_identity(path: str | os.PathLike[str]) -> Identity:
-    """The identity of a data directory, for a coroutine. Raises as :func:`read_log`.
+    """Read a data directory's identity asynchronously. Raises as :func:`read_log`.
 
-    The thread is its own: the loop's default pool belongs to whoever fills it (S43).
+    Uses its own thread, because the application may saturate the loop's default executor.
     """
     target = Path(path) / IDENTITY
     with ThreadPoolExecutor(1, thread_name_prefix="fencepost-read") as executor:

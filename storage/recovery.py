@@ -1,8 +1,8 @@
-"""From the bytes of a log back to entries, term and vote. Only reads.
+"""Recovers entries, term and vote from a log's files. Read-only.
 
-Records are replayed in order; within a write: truncation, reset, hard state, entries. What a replay
-can check about them it checks, because everything it lets pass will be voted on and acknowledged.
-A log that was trimmed is replayed from what the header of its first segment says.
+Records are replayed in order; within a write: truncation, reset, hard state, entries. Every possible consistency check
+is made, because the node will vote on and acknowledge the result. A trimmed log starts from the state in its first
+segment's header.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from .standing import EMPTY, LogState, Standing
 
 
 class Window(NamedTuple):
-    """How much of a log is read into memory, beside what is not known to be committed; the newest of it."""
+    """How many of the newest entries to keep in memory. Uncommitted entries are always kept."""
 
     entries: int = 0
     """0 for no bound."""
@@ -40,7 +40,7 @@ class Recovered(NamedTuple):
     """What a data directory held."""
 
     hard_state: HardState
-    """Term 0 and no vote only in a log that has never held anything (S03)."""
+    """Term 0 and no vote only in a log that has never held anything."""
     entries: list[Entry]
     """Contiguous from ``previous_index`` + 1, or behind ``older``; terms non-decreasing."""
     commit_index: int
@@ -48,7 +48,7 @@ class Recovered(NamedTuple):
     torn_bytes: int
     """Bytes of a half-written last record that were, or would be, cut away; 0 for none."""
     previous_index: int = 0
-    """What the log goes on behind, because a snapshot holds everything up to there; 0 for a log from its start."""
+    """The index before the first entry, covered by a snapshot; 0 for a complete log."""
     previous_term: int = 0
     older: OlderEntries | None = None
     """What is known of entries before ``entries`` that were left on disk."""
@@ -78,12 +78,12 @@ class LoadedLog(NamedTuple):
     sealed: bool
     """The last record is a seal, or the log is empty."""
     raised: bool
-    """``recovered.hard_state`` is not what the log says but what its entries call for."""
+    """``recovered.hard_state`` was raised because the entries have a higher term."""
     manifest: Manifest
     standing: Standing
-    """The log as its records leave it, for the writer to go on from."""
+    """The state from which the writer continues."""
     where: EntryIndex
-    """Which of the files which entries are in."""
+    """The location of entries in the segments."""
 
 
 class _Invalid(Exception):
@@ -112,7 +112,7 @@ class Replay:
         return self.standing.last_index + 1
 
     def enter(self, path: Path, header: SegmentHeader) -> None:
-        """Go on in the next segment. Raises StorageCorrupt if it was begun behind another log."""
+        """Continue in the next segment. Raises StorageCorrupt if its header does not match the log so far."""
         here = self.standing.state
         if header.state not in (None, here):
             what = f"it starts at log state {header.state}, but the previous segment ends at {here}"
@@ -120,7 +120,7 @@ class Replay:
         self.standing.begin_segment(header.number, can_start=header.state is not None)
 
     def apply(self, path: Path, record: Record) -> None:
-        """Take in one record. Raises StorageCorrupt naming the place."""
+        """Replay one record. Raises StorageCorrupt with its location."""
         index = self.next_index
         try:
             body = msgpack.unpackb(record.body, use_list=False, strict_map_key=True, max_map_len=0, max_ext_len=0)
@@ -245,11 +245,10 @@ class Replay:
         )
 
     def start_state(self) -> HardState:
-        """Term and vote to start with: never below the log's last term (S03).
+        """The initial term and vote, never below the log's last term.
 
-        Entries of a term reach the log only after the term did, so the second case is no log that we
-        wrote. Who was voted for in that term is then unknown, so the first term that is certainly
-        free of a vote is the one after it.
+        A term is saved before its entries, so a lower saved term should not occur. If it does, the vote in the log's
+        last term is unknown, and only the next term is safe.
         """
         last_term = self.standing.last_term
         if self.standing.hard_state.term >= last_term:
@@ -283,7 +282,7 @@ def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL)
     progress = Progress(directory, last + 1 - manifest.first)
     for number in range(manifest.first, last + 1):
         path = directory / segment_name(number)
-        # Where the log was trimmed and its first segment is damaged, nobody knows the index.
+        # The index is unknown if the first segment of a trimmed log is damaged.
         index = replay.next_index if replay else int(number == 1)
         data = _read(disk, path, index)
         header = decode_segment_header(path, data, index)
@@ -301,7 +300,7 @@ def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL)
     if last > manifest.last and previous_end > HEADER_BYTES and read_manifest(disk, directory, instance).last < last:
         raise corrupt(path, HEADER_BYTES, replay.next_index, "the segment is not in the manifest")
     if standing.commit_index < standing.previous_index:
-        # Only what is committed is given up, and it is given up only when that is durable.
+        # Segments are trimmed only once their entries are durably committed.
         what = f"it starts after index {standing.previous_index}, with {standing.commit_index} the last known committed"
         raise corrupt(path, previous_end, replay.next_index, what)
     recovered = replay.recovered(torn)
@@ -322,7 +321,7 @@ def _begin(path: Path, header: SegmentHeader, window: Window) -> Replay:
 
 
 def _count_segments(disk: Disk, directory: Path, instance: bytes) -> tuple[Manifest, int]:
-    """What the manifest says and what is there, of one moment: the log may be in use by another process."""
+    """Read the manifest and the last segment number consistently, even if another process is writing."""
     manifest = read_manifest(disk, directory, instance)
     while True:
         last = last_segment(disk, directory)
@@ -357,7 +356,7 @@ def _check_joint(path: Path, header: SegmentHeader, previous_end: int, index: in
 def _load_segment(
     path: Path, data: bytes, header: SegmentHeader, replay: Replay, progress: Progress, *, is_last: bool
 ) -> tuple[int, int]:
-    """Replay one segment. Where its last intact record ends, and how many bytes behind it are torn."""
+    """Replay one segment. Returns the end of its last intact record, and the number of torn bytes after it."""
     seed = header.seed
     offset = HEADER_BYTES
     try:
@@ -374,7 +373,7 @@ def _load_segment(
 
 
 def _judge_damage(path: Path, data: bytes, seed: int, offset: int, index: int, *, is_last: bool) -> None:
-    """Raise StorageCorrupt unless what is at ``offset`` can be a torn write (S09, S10)."""
+    """Raise StorageCorrupt unless what is at ``offset`` can be a torn write."""
     if not is_last:
         raise corrupt(path, offset, index, "there is no intact record, and a later segment exists")
     # From the next byte on, not from where the damaged header says the next record is: that length

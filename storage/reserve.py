@@ -1,8 +1,7 @@
-"""A file that is there to be given up: room for a few writes more when the disk is full.
+"""A reserve file that is deleted to allow a few more writes on a full disk.
 
-What mends a full disk needs room itself: a restart counts itself, a cut and a compaction rewrite the
-manifest, an end seals the log. So a few mebibytes are held from the first start on, and deleted when the first
-write finds no room. Made again when there is room for it several times over.
+Recovering from a full disk needs space too: a restart updates the boot count, truncation and compaction rewrite the
+manifest, and shutdown seals the log. The reserve is created at the first start, and again once there is ample space.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _T = TypeVar("_T")
 RESERVE = "reserve"
 RESERVE_BYTES = 4 << 20
 PLENTY = 4
-"""The reserve is made when so many times its size is free: the last room is not for it."""
+"""The reserve is created only if this multiple of its size is free."""
 
 
 class Reserve:
@@ -51,7 +50,7 @@ class Reserve:
         return self._held
 
     def make(self, free_bytes: int) -> bool:
-        """Make the file if it is not there and so much is free; whether it was made now.
+        """Create the file if it is missing and there is space. Returns whether it was created.
 
         Raises StorageError, but not StorageFull.
         """
@@ -100,10 +99,7 @@ class Reserve:
         return True
 
     def spend(self, act: Callable[[], _T]) -> _T:
-        """``act()``; if it raises StorageFull, once more after the reserve was given up.
-
-        ``act`` must leave nothing behind that its second time could not replace.
-        """
+        """Call ``act``, which must be safe to repeat. On StorageFull, release the reserve and retry once."""
         try:
             return act()
         except StorageFull:

@@ -1,4 +1,4 @@
-"""How much room the log's disk has, who is told when it gets short, and what is given up when there is none."""
+"""Monitors free space on the log's disk, warns when it is low, and frees some when it runs out."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ _T = TypeVar("_T")
 
 DEFAULT_LOW_BYTES = 512 << 20
 LOOK_EVERY_BYTES = 1 << 20
-"""Of the log. And when it comes to rest."""
+"""Free space is checked after this many log bytes, and when the log goes idle."""
 
 
 class Room:
-    """Used by the writer; what it found last is read by any thread."""
+    """Used by the writer thread. Any thread may read the latest measurement."""
 
     def __init__(
         self, disk: Disk, directory: Path, reserve: Reserve, spare: Spare, *, low_bytes: int, spare_bytes: int
     ) -> None:
-        """``low_bytes``: with less than this free, the room is low. ``spare_bytes``: of one spare."""
+        """Space is low below ``low_bytes``. ``spare_bytes`` is the size of a spare segment."""
         self.free_bytes = 0
-        """On the file system of the log, when it was looked at last."""
+        """As of the last check."""
         self.low = False
         self._disk = disk
         self._directory = directory
@@ -44,23 +44,23 @@ class Room:
         return self._reserve.held
 
     def wrote(self, size: int) -> None:
-        """So many bytes have gone to the log since the last call. Raises StorageError, not StorageFull."""
+        """Count ``size`` bytes written to the log. Raises StorageError, but not StorageFull."""
         self._written += size
         if self._written >= LOOK_EVERY_BYTES:
             self.look()
 
     def look(self) -> None:
-        """Look how much is free, say so if that is news, and make the reserve again if there is room.
+        """Measure free space, log a change of state, and recreate the reserve if possible.
 
-        Raises StorageError, not StorageFull.
+        Raises StorageError, but not StorageFull.
         """
         self._written = 0
         try:
             self.free_bytes = free = self._disk.free_bytes(self._directory)
         except OSError:
-            # A file system that does not tell is no reason to stop writing to it.
+            # Keep writing even if the file system cannot report its free space.
             return
-        # A quarter more before it is over, so that a disk around the mark does not fill the journal.
+        # 25% hysteresis keeps a disk near the threshold from flooding the journal.
         low = free < self._low_bytes * (5 if self.low else 4) // 4
         if low != self.low:
             self.low = low
@@ -83,14 +83,11 @@ class Room:
             _log.info("disk_ample", path=place, free_bytes=free)
 
     def make(self) -> bool:
-        """The disk is full: give something up, the dearest last; whether there was anything."""
+        """Release the spare segment, or else the reserve. Returns whether anything was freed."""
         return self._spare.give_up() or self._reserve.give_up()
 
     def spend(self, act: Callable[[], _T]) -> _T:
-        """``act()``, again and again while it raises StorageFull and there is something to give up.
-
-        ``act`` must leave nothing behind that its next time could not replace.
-        """
+        """Call ``act``, which must be safe to repeat. Retries on StorageFull while space can be freed."""
         while True:
             try:
                 return act()

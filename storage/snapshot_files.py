@@ -1,4 +1,4 @@
-"""How one snapshot lies on disk: its name, its header, and a file that has no name yet.
+"""Reads and writes snapshot files.
 
 A snapshot is named by what it is of, ``0000000000000042-0000000000000003.snapshot``: last index and
 last term. Its file is a header and the contents as they are. The header, big-endian, is padded with
@@ -9,8 +9,8 @@ zeros to a multiple of 512 bytes::
     size u64 | CRC-32C of the contents u32 | length u32, configuration |
     zeros | CRC-32C u32 of all before it
 
-Size and checksum are known only behind the last of the contents, so the header is written last. Until
-then its place holds zeros, which are no header; and the file gets its name when all of it is synced.
+Size and checksum are known only after the last of the contents, so the header is written last. Until
+then its place holds zeros, which are invalid; and the file gets its name when all of it is synced.
 
 Version 2 is written for contents with volumes, which lie in files of their own (:mod:`.volumes`). The size counts them.
 The checksum covers only what is in this file: the catalog, which has the volumes' checksums, and the body.
@@ -46,10 +46,10 @@ _CHECK = Struct(">I")
 
 
 class Owner(NamedTuple):
-    """Whose directory a snapshot file lies in."""
+    """Identifies the data directory of a snapshot file."""
 
     instance: bytes
-    """The directory's instance id: a file of another directory is not taken for ours."""
+    """The directory's instance id, which exposes files copied from another directory."""
     incarnation: int
 
 
@@ -123,7 +123,7 @@ def read_header(disk: Disk, path: Path, owner: Owner) -> SnapshotFile:
     data = read_part(disk, path, 0, SECTOR_BYTES)
     if not data.startswith(MAGIC):
         raise corrupt_file(path, "it is not a snapshot")
-    # Before length and checksum: a newer version may have another layout behind these two fields.
+    # Check the version first, because a newer format may lay out the rest differently.
     version = int.from_bytes(data[8:10], "big")
     if version > VERSION:
         raise format_unknown(path, f"it has format {version} and this program reads up to {VERSION}")
@@ -181,10 +181,7 @@ def read_part(disk: Disk, path: Path, offset: int, length: int) -> bytes:
 
 
 class Draft:
-    """A snapshot that is being written, under a name that is none. Used by one thread at a time.
-
-    Every method raises StorageError as the system gave it.
-    """
+    """A snapshot being written under a temporary name. Not thread-safe. Methods raise StorageError."""
 
     def __init__(self, disk: Disk, path: Path, label: Snapshot, owner: Owner) -> None:
         self.label = label
@@ -215,7 +212,7 @@ class Draft:
         self.size_bytes += sum(name.size for name in volumes)
 
     def publish(self) -> SnapshotFile:
-        """Give it its name, in this order: contents and header, sync, name, sync of the directory (S14)."""
+        """Write the header, sync, rename, then sync the directory. Crash safety depends on this order."""
         label = self.label._replace(size_bytes=self.size_bytes, checksum=self.checksum)
         path = self._path.with_name(snapshot_name(label))
         doing, place = "writing", self._path
@@ -232,7 +229,7 @@ class Draft:
         return SnapshotFile(path, label, self._contents_at, self.volumes)
 
     def discard(self) -> None:
-        """Leave nothing of it. Best effort: what stays has no name that counts, and goes at the next open."""
+        """Remove the temporary file if possible. The next open removes a leftover."""
         with contextlib.suppress(OSError):
             self._file.close()
         with contextlib.suppress(OSError):

@@ -1,16 +1,14 @@
-"""Where a log stands: what a seal says of it, what a segment begins with, and which segments it needs.
+"""Tracks a log's state, as recorded in seals and segment headers, and which segments it needs.
 
-One class for the writer, which counts what it makes durable, and for recovery, which counts what it
-reads, so that both come to the same answer.
+The writer and recovery share this class, so that they agree.
 
-**Which segments may go.** A segment's header says where the log stood when the segment was begun, so
-the log can be read from any segment on, as a log that starts after that index, if
+A segment's header holds the log's state when the segment was created. Recovery can start at a segment if
 
-* every entry before it is one that is no longer needed, and
-* no later record deletes entries before it: such a record would be read over a log that lacks them.
+* all earlier entries are compacted, and
+* no later record truncates entries from before it, which recovery would not have.
 
-The second can only happen to entries that were not committed, and what is compacted is committed. So
-a segment that was crossed by a truncation is no place to begin, and the next one is again.
+Only uncommitted entries are truncated, and only committed ones compacted. So a segment whose start was crossed by a
+truncation is not a valid starting point, but the next one is.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ class LogState(NamedTuple):
     hard_state: HardState
     last_index: int
     last_term: int
-    """Term of the entry at ``last_index``, or of the snapshot that the log goes on behind."""
+    """The term of the entry or snapshot at ``last_index``."""
     commit_index: int
 
 
@@ -43,10 +41,7 @@ class Start(NamedTuple):
 
 
 class Standing:
-    """The state of a log behind the last write that was taken in.
-
-    Takes what it is given: whether it fits was checked before, by the caller.
-    """
+    """The state of a log after its latest write. The caller validates writes."""
 
     __slots__ = (
         "_starts",
@@ -66,7 +61,7 @@ class Standing:
         self.commit_index = state.commit_index
         self.last_index = state.last_index
         self.previous_index = state.last_index
-        """The log's first entry is the one behind this; 0 for a log from its start."""
+        """The index before the first entry; 0 for a complete log."""
         self.previous_term = state.last_term
         self.compact_to = 0
         """Entries up to this index are no longer needed."""
@@ -123,13 +118,13 @@ class Standing:
             self._starts.pop()
 
     def reset(self, last_index: int, last_term: int) -> None:
-        """Everything is deleted; the log goes on behind this index, which is committed."""
+        """Delete all entries and continue after this committed index."""
         self.previous_index, self.previous_term = last_index, last_term
         self.last_index = last_index
         self.commit_index = max(self.commit_index, last_index)
         self._terms.clear()
-        # Whatever a reading finds before the reset is deleted by it, so nothing before this segment is
-        # needed, and what is in it is no longer in the way of a truncation.
+        # The reset deletes everything before it, so earlier segments are not needed and no truncation can invalidate
+        # this one.
         here = self._starts[-1:]
         self._starts = [Start(self.number, 0)] if here and here[0].number == self.number else []
         self.compact(last_index)
@@ -149,7 +144,7 @@ class Standing:
         self.freed = True
 
     def begin_segment(self, number: int, *, can_start: bool = True) -> None:
-        """What comes next is in another segment. ``can_start``: its header says where the log stands."""
+        """Start a new segment. ``can_start`` is true if its header holds the log's state."""
         self.number = number
         if can_start:
             self._starts.append(Start(number, self.last_index))

@@ -41,7 +41,7 @@ def decode_state(path: Path, kind: str, data: bytes, newest: int = VERSION) -> d
     magic, version, length = _HEADER.unpack_from(data)
     if magic != MAGIC:
         raise corrupt_file(path, "it is not a fencepost file")
-    # Before the checksum: a newer version may have another layout behind these two fields.
+    # Check the version first, because a newer format may lay out the rest differently.
     if version > newest:
         raise format_unknown(path, f"it has format {version} and this program reads up to {newest}")
     if version == 0 or len(data) != _HEADER.size + length + _CHECK.size:
@@ -67,10 +67,7 @@ def read_state(disk: Disk, path: Path, kind: str, newest: int = VERSION) -> dict
 
 
 def write_state(disk: Disk, path: Path, kind: str, body: dict[str, Any], version: int = VERSION) -> None:
-    """Replace a state file; durable when this returns, and never half (S04, S14).
-
-    The order is the whole point: content synced, then the name moved, then the directory synced.
-    """
+    """Replace a state file atomically and durably: sync the contents, rename, then sync the directory."""
     temporary = path.with_name(path.name + TEMPORARY)
     try:
         write_new_file(disk, temporary, encode_state(kind, body, version))

@@ -1,4 +1,4 @@
-"""What the followers' answers tell a leader, and what it does then."""
+"""The leader's handling of followers' responses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .transfer import drive_transfer
 
 
 def _answering(state: RaftState, source: str, term: int, sent_at: int, promise: int) -> Progress | None:
-    """The progress of a peer that has answered this leader in its term; None if that is not what it is."""
+    """Record a response and return its sender's progress; None unless this node leads the response's term."""
     if term > state.current_term:
         state.become_follower(term, "", "higher term in an answer")
         return None
@@ -45,7 +45,7 @@ def handle_append_entries_response(state: RaftState, source: str, message: Appen
         return
     may_match = state.log.last_index_with_term_at_most(message.hint_index, message.hint_term)
     if progress.refused(message.match_index, may_match) and not state.lost_quorum():
-        # What was refused is in this log, and so is an entry to probe with: there is something to send.
+        # The rejected index is in this log, so there is an entry to probe with.
         send_entries(state, source, progress)
 
 

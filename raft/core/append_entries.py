@@ -10,7 +10,7 @@ from .state import RaftState
 
 def handle_append_entries(state: RaftState, source: str, message: AppendEntries) -> None:
     if message.term < state.current_term:
-        # Tell the old leader of the newer term; nothing of the message is looked at.
+        # Ignore the message and tell the deposed leader the newer term.
         state.send(source, _refusal(state, message))
         return
     if state.role is Role.LEADER and message.term == state.current_term:
@@ -39,12 +39,12 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
         if skip < len(entries):
             first = entries[skip].index
             if first <= log.last_index:
-                state.truncate_from(first)  # Only at a conflicting term, then the whole tail (S17).
+                state.truncate_from(first)  # Only at a conflicting term, then the whole tail.
             state.append_entries(entries[skip:] if skip else entries)
         if last_new_index > state.durable_index:
             after = state.write_sequence
     matched = last_new_index if entries else min(last_new_index, state.durable_index)
-    # Commit no further than what this very message proved to match (S16).
+    # Commit no further than what this very message proved to match.
     commit_index = min(message.leader_commit, last_new_index)
     if commit_index > state.commit_index:
         state.commit_index = commit_index
@@ -66,7 +66,7 @@ def heard_from_leader(state: RaftState) -> None:
 def _count_known(state: RaftState, message: AppendEntries) -> int:
     """How many leading entries of the message this log already holds.
 
-    A late or repeated message whose entries are all known must not shorten the log (S17).
+    A late or repeated message whose entries are all known must not shorten the log.
     """
     log = state.log
     if message.prev_log_index == log.last_index:
@@ -82,8 +82,8 @@ def _count_known(state: RaftState, message: AppendEntries) -> int:
 
 
 def _check_committed(state: RaftState, source: str, index: int, term: int) -> None:
-    """Every leader has what is committed. One that has not was elected by a node that had forgotten what it
-    acknowledged, and what this node has applied is not what the cluster will apply (S21)."""
+    """Every leader has all committed entries. A conflict means that a voter lost acknowledged entries, and this node's
+    state has diverged from the cluster's."""
     own = state.log.term_at(index)
     if own not in (-1, term):
         raise CommittedConflict(

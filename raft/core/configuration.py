@@ -29,7 +29,7 @@ class ChangeKind(IntEnum):
     REMOVE = 2
     """Take it out of the configuration. Its node id is retired: it never comes back."""
     UPDATE = 3
-    """Leave its part as it is; only its address changes."""
+    """Change only its address."""
 
 
 class Change(NamedTuple):
@@ -44,14 +44,14 @@ class Configuration(NamedTuple):
     """The members of the cluster by node id, each part sorted."""
 
     voters: tuple[str, ...]
-    """Who decides; while the configuration is joint, the new voters."""
+    """In a joint configuration, the new voters."""
     outgoing: tuple[str, ...] = ()
     """The old voters while the configuration is joint, else empty."""
     learners: tuple[str, ...] = ()
     learners_next: tuple[str, ...] = ()
     """Old voters that become learners when the joint configuration is left."""
     auto_leave: bool = False
-    """The leader leaves the joint configuration by itself as soon as that may be done."""
+    """The leader leaves the joint configuration automatically."""
     retired: tuple[str, ...] = ()
     """Ids that were removed. A removed node may not know it yet; its id is never used again."""
     addresses: tuple[tuple[str, str], ...] = ()
@@ -72,7 +72,7 @@ class Configuration(NamedTuple):
         return _sorted({*self.voters, *self.outgoing, *self.learners, *self.learners_next})
 
     def is_voter(self, node_id: str) -> bool:
-        """Whether it decides, in the new configuration or the old."""
+        """Whether it votes in the new or the old configuration."""
         return node_id in self.voters or node_id in self.outgoing
 
     def address(self, node_id: str) -> str:
@@ -102,7 +102,7 @@ def check_configuration(configuration: Configuration) -> None:
 
 
 def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configuration:
-    """The changes one after another, against the voters that are coming."""
+    """Apply the changes in order to the incoming configuration."""
     voters, outgoing = set(configuration.voters), set(configuration.outgoing)
     learners, learners_next = set(configuration.learners), set(configuration.learners_next)
     addresses = dict(configuration.addresses)
@@ -133,7 +133,7 @@ def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configura
         _sorted(learners),
         _sorted(learners_next),
         configuration.auto_leave,
-        # Whoever was a member and will be none, whatever was said on the way there.
+        # Retire by the end result, ignoring intermediate changes.
         _sorted({*configuration.retired, *(set(configuration.members) - stay)}),
         _addresses_of_members(addresses, stay | outgoing),
     )
@@ -142,7 +142,7 @@ def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configura
 
 
 def _addresses_of_members(addresses: Mapping[str, str], members: Iterable[str]) -> tuple[tuple[str, str], ...]:
-    """A voter that is going has to be reached until it has gone."""
+    """An outgoing voter keeps its address until it has left."""
     return tuple((node_id, addresses[node_id]) for node_id in sorted(members) if node_id in addresses)
 
 
@@ -187,7 +187,7 @@ _PARTS = ("voters", "outgoing", "learners", "learners_next", "retired")
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Text, a line a part: ``voters n1 n2 n3``. Empty parts are left out, and node ids hold no blanks."""
+    """One line per non-empty field, such as ``voters n1 n2 n3``. Node ids contain no spaces."""
     lines = [" ".join((part, *getattr(configuration, part))) for part in _PARTS if getattr(configuration, part)]
     if configuration.auto_leave:
         lines.append("auto_leave")
@@ -196,8 +196,8 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Raises :class:`~.errors.UnknownEntry` for anything that :func:`encode_configuration` does not make:
-    a part that this version does not know would be lost by going on without it (S55)."""
+    """Raises :class:`~.errors.UnknownEntry` unless :func:`encode_configuration` could have produced ``data``, because
+    skipping an unknown field would lose it."""
     parts: dict[str, tuple[str, ...]] = {}
     addresses: list[tuple[str, str]] = []
     auto_leave = False

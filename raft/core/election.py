@@ -18,7 +18,7 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
     if not state.may_be_needed or state.removed:
         return
     if state.disk_is_stalled():
-        return  # A vote of our own could not become durable; leave it to nodes whose disk works (S07).
+        return  # A vote of our own could not become durable; leave it to nodes whose disk works.
     if state.options.pre_vote:
         _start_pre_vote(state, "the leader is down" if early else "election timeout")
     else:
@@ -28,8 +28,7 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
 def _start_pre_vote(state: RaftState, reason: str) -> None:
     state.role = Role.PRE_CANDIDATE
     state.leader = ""
-    # Chance rather than a counter: a counter would start again with the process, and an answer
-    # to a round before the restart would pass for one of ours.
+    # Random, because a counter would reset on restart and could match a response from before it.
     state.pre_vote_round = state.between(1, (1 << 62))
     state.votes = {state.node_id: True}
     state.report_role(reason)
@@ -50,7 +49,7 @@ def _count_pre_votes(state: RaftState) -> None:
 
 
 def campaign(state: RaftState, *, transfer: bool) -> None:
-    """Spend a term. The requests, like our own vote, wait until term and vote are durable (S05)."""
+    """Start a new term. The vote requests and our own vote wait until the hard state is durable."""
     state.current_term += 1
     state.voted_for = state.node_id
     state.save_hard_state()
@@ -101,7 +100,7 @@ def _become_leader(state: RaftState) -> None:
 def _vote_refusal(state: RaftState, term: int, last_log_index: int, last_log_term: int) -> str:
     """Why a vote in ``term`` is refused, apart from stickiness; empty if it is not.
 
-    Judged by term and log only. Who counts is decided by the candidate's configuration (S26).
+    Judged by term and log only. Who counts is decided by the candidate's configuration.
     """
     if term < state.current_term:
         return "stale-term"
@@ -111,16 +110,16 @@ def _vote_refusal(state: RaftState, term: int, last_log_index: int, last_log_ter
 
 
 def _count_refusal(state: RaftState, source: str, reason: str) -> None:
-    """The first answer of a voter, as with the votes themselves."""
+    """Count only a voter's first response."""
     if reason and source not in state.votes:
         state.votes_refused[reason] = state.votes_refused.get(reason, 0) + 1
 
 
 def handle_pre_vote(state: RaftState, source: str, message: PreVote) -> None:
-    """Answer without changing anything here: a granted pre-vote raises no term (S01, S02)."""
+    """Answer without changing anything here: a granted pre-vote raises no term."""
     configuration = state.committed_configuration()
     if source in configuration.retired and source not in configuration.members:
-        reason = "removed"  # For good: ids cannot be reused. It need not go on asking (S02).
+        reason = "removed"  # For good: ids cannot be reused. It need not go on asking.
     elif state.has_live_leader() and source != state.leader:
         reason = "leader-alive"
     elif message.term == state.current_term and state.voted_for not in ("", source):
@@ -147,7 +146,7 @@ def handle_pre_vote_response(state: RaftState, source: str, message: PreVoteResp
 
 def handle_request_vote(state: RaftState, source: str, message: RequestVote) -> None:
     if state.has_live_leader() and source != state.leader and not message.transfer:
-        # Not even the term is taken over: a node that cannot hear the leader may not depose it.
+        # Do not adopt the term: a node that cannot hear the leader must not depose it.
         state.send(source, RequestVoteResponse(state.current_term, False, "leader-alive"))
         return
     if message.term > state.current_term:
@@ -160,7 +159,7 @@ def handle_request_vote(state: RaftState, source: str, message: RequestVote) -> 
             state.voted_for = source
             state.save_hard_state()
         if state.role is not Role.FOLLOWER:
-            # A pre-candidate: the answers to its own question must not set it against its choice.
+            # Abandon our pre-vote, so that we do not campaign against the node we voted for.
             state.become_follower(state.current_term, "", "voted for another")
         state.reset_election_deadline()
     state.send(source, RequestVoteResponse(state.current_term, not reason, reason))
@@ -174,7 +173,7 @@ def handle_request_vote_response(state: RaftState, source: str, message: Request
         return
     if state.role is not Role.CANDIDATE or message.term != state.current_term:
         return
-    # The first answer of a voter stands; a duplicate or a contradiction changes nothing (S06).
+    # The first answer of a voter stands; a duplicate or a contradiction changes nothing.
     state.votes.setdefault(source, message.granted)
     _count_votes(state)
 

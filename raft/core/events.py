@@ -1,8 +1,7 @@
-"""What goes into the core and what comes out of it.
+"""The core's inputs (events) and outputs (effects).
 
-Every event carries ``now``, the node's monotonic clock in nanoseconds. Every effect that speaks to
-the outside names the write it has to wait for: that an answer depends on a write is data, not the
-order of two calls.
+Every event carries ``now``, the node's monotonic clock in nanoseconds. Every outgoing message names the write it must
+wait for, so durability does not depend on call order.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ class Transition(StrEnum):
     AUTO = "auto"
     """Without a joint configuration where one voter changes, else as IMPLICIT."""
     IMPLICIT = "implicit"
-    """Through a joint configuration, which the leader leaves by itself."""
+    """Through a joint configuration, which the leader leaves automatically."""
     EXPLICIT = "explicit"
     """Through a joint configuration, which is left when that is asked for."""
 
@@ -97,7 +96,7 @@ class StepDown(NamedTuple):
 
 
 class StorageFailed(NamedTuple):
-    """A write or sync failed. Final: the core never speaks again (scenario S12)."""
+    """A write or sync failed. The core never sends another message."""
 
     now: int
 
@@ -112,8 +111,8 @@ class ChangeConfiguration(NamedTuple):
     changes: list[Change]
     transition: Transition = Transition.AUTO
     unchecked: bool = False
-    """Do not ask whether a new voter has caught up and was heard of lately. For a cluster that is
-    being put together: a voter that is absent may cost the quorum (S28)."""
+    """Skip the check that new voters are caught up and reachable. For bootstrapping only, since an absent voter can
+    cost the quorum."""
 
 
 class TransferLeadership(NamedTuple):
@@ -145,21 +144,20 @@ class SnapshotTaken(NamedTuple):
 
 
 class SnapshotNotTaken(NamedTuple):
-    """It could not be made. Asked for again after a while."""
+    """Taking the snapshot failed. The core retries later."""
 
     now: int
 
 
 class ChunkUnavailable(NamedTuple):
-    """A part that ``Effects.chunks`` asked for could not be read: begin anew with the newest snapshot."""
+    """A chunk from ``Effects.chunks`` could not be read. The transfer restarts with the newest snapshot."""
 
     now: int
     to: str
 
 
 class EntriesRead(NamedTuple):
-    """What ``Effects.read_entries`` asked for, in ``term``: entries from ``start`` on as they are on disk, at
-    least one; none if they are not kept any more."""
+    """The result of ``Effects.read_entries``: entries from ``start`` on, or none if they were compacted."""
 
     now: int
     to: str
@@ -184,7 +182,7 @@ class SnapshotReceived(NamedTuple):
 
 
 class SnapshotUnusable(NamedTuple):
-    """The snapshot under way was damaged on its way, or could not be stored. What is stored of it is gone."""
+    """The incoming snapshot was corrupt or could not be stored, and has been discarded."""
 
     now: int
     snapshot: Snapshot
@@ -230,7 +228,7 @@ class Persist(NamedTuple):
     entries: list[Entry]
     commit_index: int
     reset: Snapshot | None = None
-    """Delete every entry: the log goes on behind this snapshot, which is durable (thesis chapter 5)."""
+    """Delete all entries and continue after this durable snapshot (thesis chapter 5)."""
     compact_to: int = 0
     """Entries up to this index are no longer needed, because a durable snapshot holds what they did. They
     may stay for a while; 0 for none."""
@@ -296,8 +294,8 @@ class ReadRefused(NamedTuple):
 
 
 class LostEntries(NamedTuple):
-    """A follower has lost entries that it had acknowledged to this leader: its directory was put back to an older
-    copy, or its disk lost what it said was synced (S21). It has to stop, and counts for nothing until it does."""
+    """A follower lost entries that it had acknowledged, because its directory was rolled back or its disk lost synced
+    data. It must stop, and no longer counts towards commits."""
 
     peer: str
     acknowledged: int
@@ -314,8 +312,7 @@ class TransferBegun(NamedTuple):
 
 
 class TransferEnded(NamedTuple):
-    """This node leads on: the target did not take over by the deadline. Where the transfer succeeds there is
-    a :class:`RoleChange` instead."""
+    """The target did not take over by the deadline. A successful transfer produces a :class:`RoleChange` instead."""
 
     target: str
     reason: str
@@ -330,11 +327,11 @@ class Accepted(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """What was asked for was certainly not done."""
+    """The request definitely had no effect."""
 
     code: str
-    """``NOT_LEADER``, ``BUSY`` or ``TOO_LARGE``; of a transfer or a change of members also
-    ``CHANGE_REFUSED`` (as things stand, for good), ``NOT_CAUGHT_UP`` (not yet) or ``TRANSFER_REFUSED``."""
+    """``NOT_LEADER``, ``BUSY`` or ``TOO_LARGE``. Transfers and membership changes can also get ``CHANGE_REFUSED``
+    (permanent), ``NOT_CAUGHT_UP`` (temporary) or ``TRANSFER_REFUSED``."""
     leader: str
     """The leader this node follows, or the empty string."""
     detail: str = ""
@@ -353,9 +350,8 @@ class RoleChange(NamedTuple):
 class Effects:
     """What one step asks its caller to do.
 
-    The caller carries out ``persist`` first (handing it over is enough), then sends, then applies
-    entries up to ``apply_to``. What the log has in memory of these stays there until the next step; what it
-    has not is read from the disk.
+    The caller queues ``persist``, sends the messages, then applies entries up to ``apply_to``. Those in memory stay
+    there until the next step; the others must be read from disk.
     """
 
     persist: list[Persist] = field(default_factory=list)

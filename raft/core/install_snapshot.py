@@ -1,8 +1,7 @@
-"""A follower that lacks entries which are gone at the leader gets a snapshot (thesis section 5.3).
+"""Sends a snapshot to a follower that needs compacted entries (thesis section 5.3).
 
-In parts, one at a time: the follower names the place at which it goes on, so that a part that was
-lost, came twice or met a new leader costs itself and nothing more. The contents are none of the
-core's business: it asks for parts to be read and stored, and hears when that is done.
+One chunk is in flight at a time. The follower reports its offset, so a loss, a duplicate or a leader change costs only
+that chunk. The core requests reads and writes and never inspects the contents.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ def send_chunk(state: RaftState, peer: str, progress: Progress) -> None:
 
 
 def chunk_unavailable(state: RaftState, peer: str) -> None:
-    """That snapshot is not kept any more: begin anew, after the next heartbeat's answer."""
+    """The snapshot was deleted. Restart after the next heartbeat response."""
     progress = state.progress.get(peer)
     if progress is not None and progress.state is ProgressState.SNAPSHOT:
         progress.become_probe()
@@ -62,8 +61,8 @@ def chunk_unavailable(state: RaftState, peer: str) -> None:
 
 
 def chunk_answered(state: RaftState, progress: Progress, message: InstallSnapshotResponse) -> bool:
-    """Whether the next part is wanted: this answers the part that was sent last, on whichever of its ways. Where
-    one takes longer than its timeout, the answer to the newest asking would always be yet to come."""
+    """Whether this acknowledges the outstanding chunk. A response to any retransmission counts, or a round trip longer
+    than the timeout would never make progress."""
     snapshot, first_at = progress.snapshot, progress.chunk_first_at
     if snapshot is None or message.last_index != snapshot.last_index or not 0 < first_at <= message.sent_at:
         return False
@@ -118,14 +117,13 @@ def chunk_stored(state: RaftState, event: ChunkStored) -> None:
 
 
 def snapshot_unusable(state: RaftState, event: SnapshotUnusable) -> None:
-    """Forget it. The leader sends a part again when the last one is not answered, and hears that it has
-    to begin anew."""
+    """Discard the incoming snapshot. The leader resends its unanswered chunk and is told to start over."""
     if state.incoming is not None and state.incoming.snapshot == event.snapshot:
         state.incoming = None
 
 
 def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
-    """All of it is durable here. It takes the place of what it covers, and of nothing else."""
+    """Install a durably received snapshot, replacing only what it covers."""
     snapshot = event.snapshot
     incoming = state.incoming
     if incoming is not None and incoming.snapshot == snapshot:
@@ -137,11 +135,11 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
         # The log has what the snapshot holds, and maybe more, which stays (figure 5.3, step 6).
         state.snapshot = snapshot
         state.rebase_configurations(snapshot)
-        if state.role is not Role.LEADER:  # Elected meanwhile, it finds its own way to where that ends.
+        if state.role is not Role.LEADER:  # A leader advances its commit index only by counting.
             state.commit_index = max(state.commit_index, snapshot.last_index)
     elif state.role is not Role.LEADER:
         if state.role is not Role.FOLLOWER:
-            # It takes the newest one on the disk for its own, or it would offer what is not kept any more.
+            # Adopt the newest snapshot on disk, or this node might later offer a deleted one.
             state.become_follower(state.current_term, "", "received a snapshot")
         state.snapshot = snapshot
         state.reset_log(snapshot)

@@ -38,7 +38,7 @@ from .state import RaftState
 
 
 class Summary(NamedTuple):
-    """What has to be remembered of a state in order to judge the next one."""
+    """The part of a state that is needed to check the next step."""
 
     role: Role
     current_term: int
@@ -129,7 +129,7 @@ def _check_snapshot(state: RaftState) -> None:
     if index >= state.log.window_start:
         entry = state.log.entry(index)
         if entry.kind != EntryKind.CONFIGURATION or decode_configuration(entry.data) != state.configuration:
-            raise AssertionError(f"the configuration in force is not the entry at {index} (S25)")
+            raise AssertionError(f"the configuration in force is not the entry at {index}")
     if state.incoming is not None and state.incoming.offset > state.incoming.snapshot.size_bytes:
         raise AssertionError("more of a snapshot is stored than there is")
 
@@ -161,7 +161,7 @@ def _check_leader(state: RaftState) -> None:
         raise AssertionError(f"progress of {sorted(state.progress)} instead of the peers")
     own_change = state.configuration_index > max(state.commit_index, state.term_start_index)
     if own_change and state.configuration_at(state.configuration_index - 1)[0] > state.commit_index:
-        raise AssertionError("more than one change of the configuration is under way (S23)")
+        raise AssertionError("more than one change of the configuration is under way")
     if state.uncommitted_bytes != sum(size for _, size in state.uncommitted):
         raise AssertionError("bytes not yet committed are miscounted")
     for peer, progress in state.progress.items():
@@ -193,9 +193,9 @@ def check_step(before: Summary, state: RaftState, event: Event, effects: Effects
     """Raises AssertionError naming the rule that the step from ``before`` to ``state`` breaks."""
     if before.failed:
         if effects.persist or effects.sends or effects.apply_to or effects.role_changes:
-            raise AssertionError("spoke after its storage had failed (S12)")
+            raise AssertionError("spoke after its storage had failed")
         if isinstance(effects.proposed, Accepted):
-            raise AssertionError("took a proposal after its storage had failed (S12)")
+            raise AssertionError("took a proposal after its storage had failed")
     if (effects.proposed is not None) is not isinstance(event, Propose | ChangeConfiguration):
         raise AssertionError(f"{event} was answered with {effects.proposed}")
     if before.failed:
@@ -220,7 +220,7 @@ def check_step(before: Summary, state: RaftState, event: Event, effects: Effects
 
 
 def _check_renewing(before: Summary, state: RaftState, event: Event) -> None:
-    """Nothing that renews followers without contact with a quorum (S30)."""
+    """A leader without quorum contact must not reset its followers' election timers."""
     if state.role is Role.LEADER:
         contact = state.quorum_contact
     elif isinstance(event, Receive):
@@ -240,7 +240,7 @@ def _check_term_and_vote(before: Summary, state: RaftState, effects: Effects) ->
     if (state.current_term, state.voted_for) != (before.current_term, before.voted_for):
         saved = [persist.hard_state for persist in effects.persist if persist.hard_state is not None]
         if saved != [(state.current_term, state.voted_for)]:
-            raise AssertionError(f"term {state.current_term}, vote {state.voted_for!r} saved as {saved} (S05)")
+            raise AssertionError(f"term {state.current_term}, vote {state.voted_for!r} saved as {saved}")
     if (
         state.role is Role.LEADER
         and before.role is not Role.LEADER
@@ -252,7 +252,7 @@ def _check_term_and_vote(before: Summary, state: RaftState, effects: Effects) ->
 def _check_log(before: Summary, state: RaftState, effects: Effects) -> None:
     gone = before.commit_index < state.log.previous_index
     if not gone and state.log.term_at(before.commit_index) != before.commit_term:
-        raise AssertionError(f"committed entry {before.commit_index} of term {before.commit_term} is gone (S17)")
+        raise AssertionError(f"committed entry {before.commit_index} of term {before.commit_term} is gone")
     stays_leader = before.role is Role.LEADER and state.role is Role.LEADER
     if stays_leader and state.log.term_at(before.last_index) != before.last_term:
         raise AssertionError("a leader changed its own log: it only appends")
@@ -270,7 +270,7 @@ def _check_persist(before: Summary, state: RaftState, persist: Persist) -> None:
         raise AssertionError(f"write {persist.sequence} follows write {before.write_sequence}")
     if persist.truncate_from and not before.commit_index < persist.truncate_from <= before.last_index:
         raise AssertionError(f"truncation at {persist.truncate_from} of {before.last_index}, committed to "
-                             f"{before.commit_index} (S17)")  # fmt: skip
+                             f"{before.commit_index}")  # fmt: skip
     end = persist.truncate_from - 1 if persist.truncate_from else before.last_index
     if persist.reset is not None:
         repairs = persist.sequence == before.write_sequence  # Dropped at the start, before any step.
@@ -307,14 +307,14 @@ def _check_commit(before: Summary, state: RaftState, event: Event) -> None:
     if not isinstance(message, AppendEntries):
         raise AssertionError(f"a {state.role} committed {commit_index} without word from a leader")
     if commit_index > min(message.leader_commit, message.prev_log_index + len(message.entries)):
-        raise AssertionError(f"committed {commit_index}, more than the message proved to match (S16)")
+        raise AssertionError(f"committed {commit_index}, more than the message proved to match")
 
 
 def _check_counted(before: Summary, state: RaftState) -> None:
     """A leader commits what a quorum of the configuration in force has, of its own term."""
     commit_index = state.commit_index
     if state.log.term_at(commit_index) != state.current_term:
-        raise AssertionError(f"committed {commit_index}, an entry of another term, by counting (S22)")
+        raise AssertionError(f"committed {commit_index}, an entry of another term, by counting")
     if state.role is not Role.LEADER:
         if before.configuration.is_voter(state.node_id):
             raise AssertionError(f"committed {commit_index} and stopped leading, though still a voter")
@@ -322,17 +322,17 @@ def _check_counted(before: Summary, state: RaftState) -> None:
     holders = {peer for peer, progress in state.progress.items() if progress.match_index >= commit_index}
     if state.durable_index >= commit_index:
         holders.add(state.node_id)
-    # What is in force now may be the end of a joint configuration, appended because this was committed.
+    # This commit may already have caused the leader to leave a joint configuration.
     for voters in (before.configuration.voters, before.configuration.outgoing):
         if voters and len(holders.intersection(voters)) < len(voters) // 2 + 1:
-            raise AssertionError(f"committed {commit_index} with copies on {sorted(holders)} only (S13)")
+            raise AssertionError(f"committed {commit_index} with copies on {sorted(holders)} only")
 
 
 def _check_send(before: Summary, state: RaftState, send: Send) -> None:
     if send.after > state.write_sequence or 0 < send.after <= state.durable_sequence:
         raise AssertionError(f"{send} waits for no pending write")
     if state.hard_state_sequence > max(send.after, state.durable_sequence):
-        raise AssertionError(f"{send} does not wait for term and vote, write {state.hard_state_sequence} (S05)")
+        raise AssertionError(f"{send} does not wait for term and vote, write {state.hard_state_sequence}")
     message = send.message
     term = state.current_term + 1 if isinstance(message, PreVote) else state.current_term
     if message.term != term:
@@ -372,4 +372,4 @@ def _check_acknowledged(state: RaftState, send: Send, index: int) -> None:
             break
         covered, needed = max(covered, write.last_index), write.sequence
     if covered < index or send.after < needed:
-        raise AssertionError(f"{send} acknowledges {index}, durable to {state.durable_index} (S13)")
+        raise AssertionError(f"{send} acknowledges {index}, durable to {state.durable_index}")

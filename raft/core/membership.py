@@ -1,8 +1,8 @@
-"""Changing the members of the cluster: the leader's part (Raft thesis chapter 4).
+"""The leader's side of membership changes (Raft thesis chapter 4).
 
-A configuration is in force as soon as it is in the log. So that two changes never meet halfway, the
-leader takes one only after it has committed in its own term and the change before it is committed
-(the fault of 2015, S23). A joint configuration is driven to its end by whoever leads (S24).
+A configuration takes effect when it is appended. To keep changes from overlapping, the leader accepts one only after
+the previous change and an entry of its own term are committed (the thesis's 2015 correction). Any leader completes an
+inherited joint configuration.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def _refuse_retired(before: Configuration, after: Configuration) -> None:
 
 
 def _not_caught_up(state: RaftState, after: Configuration) -> str:
-    """Why a coming voter would cost the quorum something, or the empty string (S28, section 4.2.1)."""
+    """Why the new voters would endanger the quorum; empty if they would not (section 4.2.1)."""
     for node_id in after.voters:
         if state.configuration.is_voter(node_id):
             continue
@@ -94,7 +94,7 @@ def _not_caught_up(state: RaftState, after: Configuration) -> str:
         if silent >= state.options.election_timeout:
             return f"{node_id} is behind by {behind}, last seen {silent / SECOND:.1f} s ago"
         if progress.match_index < state.log.previous_index:
-            # However short the log is: it may be a small part of the state that this one lacks.
+            # The lag in entries says nothing about the size of the snapshot.
             return f"{node_id} is behind by {behind}, and needs a snapshot"
         if behind > state.options.promotion_lag_max:
             return f"{node_id} is behind by {behind}, at most {state.options.promotion_lag_max} is allowed"
@@ -130,8 +130,8 @@ def _follow_members(state: RaftState) -> None:
 
 
 def configuration_committed(state: RaftState) -> None:
-    """The leader's commit index has moved, or its time has: leave a joint configuration that is
-    committed, and lead no cluster that one is no voter of (sections 4.2.2 and 4.3)."""
+    """Once the configuration is committed, leave it if it is joint, or step down if this node is no longer a voter
+    (sections 4.2.2 and 4.3)."""
     configuration = state.configuration
     if state.role is not Role.LEADER or state.configuration_index > state.commit_index or state.lost_quorum():
         return

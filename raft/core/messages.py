@@ -19,7 +19,7 @@ class PreVote(NamedTuple):
     last_log_index: int
     last_log_term: int
     round: int
-    """Names this round of asking. An answer is matched to it and to nothing else (S01)."""
+    """Identifies this pre-vote round, so that stale responses are ignored."""
 
 
 class PreVoteResponse(NamedTuple):
@@ -36,7 +36,7 @@ class RequestVote(NamedTuple):
     last_log_index: int
     last_log_term: int
     transfer: bool
-    """Set when the leader itself asked for this election: stickiness does not apply (S08)."""
+    """Set when the leader itself asked for this election: stickiness does not apply."""
 
 
 class RequestVoteResponse(NamedTuple):
@@ -71,8 +71,8 @@ class AppendEntriesResponse(NamedTuple):
     sent_at: int
     """``AppendEntries.sent_at``, echoed."""
     promise: int = 0
-    """For how long after it has heard its leader the sender keeps its vote to itself and does not campaign: its own
-    election timeout, nanoseconds. A leader's lease counts on no more than that (S49). 0 is no word about it."""
+    """The sender's election timeout in nanoseconds (0: unknown). It neither votes nor campaigns for this long after
+    hearing from the leader, which bounds the leader's lease."""
 
 
 class InstallSnapshot(NamedTuple):
@@ -107,27 +107,27 @@ class TimeoutNow(NamedTuple):
 
 
 class ReadIndex(NamedTuple):
-    """A follower asks where linearizable reads that it has taken may be answered (section 6.4)."""
+    """A follower requests a read index (section 6.4)."""
 
     term: int
     batch: int
-    """Names the reads of this question at the node that asks."""
+    """Identifies the follower's batch of reads."""
 
 
 class ReadIndexResponse(NamedTuple):
     term: int
     batch: int
     read_index: int
-    """The reads may be answered once this is applied; 0: not now, for the sender cannot lead."""
+    """The reads may be answered once this index is applied. 0 is a refusal."""
 
 
 class MachineDigest(NamedTuple):
-    """What stands for the state of one state machine."""
+    """A digest of one state machine."""
 
     kind: int
     """Its entry kind."""
     digest: bytes
-    """The first byte says how it was made; only digests of one make are compared."""
+    """The first byte is a version. Only digests of the same version are compared."""
 
 
 class StateDigest(NamedTuple):
@@ -138,7 +138,7 @@ class StateDigest(NamedTuple):
 
     @property
     def term(self) -> int:
-        """It speaks for no term."""
+        """Not tied to a term."""
         return 0
 
 

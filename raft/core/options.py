@@ -14,20 +14,17 @@ SECOND = 1_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """All times are nanoseconds. How to choose them from what was measured: operations, Choosing timeouts.
-
-    Raises :class:`ConfigurationError` when the values cannot work together.
-    """
+    """All times are nanoseconds; see docs/tuning.md. Raises :class:`ConfigurationError` for inconsistent values."""
 
     election_timeout: int = SECOND
-    """A follower that hears nothing for this long, up to twice this long by chance, campaigns."""
+    """A follower campaigns after a random silence of one to two times this."""
     heartbeat_interval: int = 100 * MILLISECOND
-    """A leader looks this often for followers to which it has been silent for at least half of this;
-    so none waits longer than one and a half times this."""
+    """At this interval the leader sends heartbeats to followers that it has sent nothing for half of it, so the longest
+    gap is 1.5 intervals."""
     stall_bound: int = SECOND
-    """A leader whose oldest write has been pending for longer than this gives up (S07)."""
+    """A leader whose oldest write has been pending for longer than this gives up."""
     transfer_timeout: int = SECOND
-    """A transfer of leadership that takes longer is given up, and this leader serves on (S08)."""
+    """A slower leadership transfer is abandoned."""
     chunk_timeout: int = SECOND
     """A part of a snapshot that is not answered for this long is sent again."""
     commit_notice_delay: int = 10 * MILLISECOND
@@ -45,27 +42,27 @@ class Options:
     snapshot_entries: int = 0
     """A snapshot is wanted once this many entries were applied since the last one; 0 for never by count."""
     snapshot_bytes: int = 0
-    """The same in payload bytes: a log of few large entries fills a disk as well (S11). 0 for never."""
+    """The same in payload bytes: a log of few large entries fills a disk as well. 0 for never."""
     retained_entries: int = 1000
     """Entries kept in front of the newest snapshot, so that a follower that is a little behind needs none."""
     retained_bytes: int = 0
-    """Of these, only the newest that together hold this many payload bytes: with large entries, so many of them
-    would be far more than ``snapshot_bytes``. 0 for no bound."""
+    """Limits the retained entries by payload bytes, since large ones could far exceed ``snapshot_bytes``. 0 for no
+    limit."""
     window_entries: int = 0
     """Entries kept in memory beyond those that are not yet durable, committed and applied; what is older is
     read back from the disk. 0 for all."""
     window_bytes: int = 0
     """The same in payload bytes; 0 for no bound."""
     chunk_bytes: int = 256 << 10
-    """Of a snapshot, in one InstallSnapshot."""
+    """Snapshot bytes per InstallSnapshot message."""
     promotion_lag_max: int = 1000
-    """A learner that lacks more entries than this is not made a voter (S28)."""
+    """A learner that lacks more entries than this is not made a voter."""
     pre_vote: bool = True
     check_quorum: bool = True
     step_down_on_removal: bool = True
-    """A leader that is no voter of a committed configuration stops leading (thesis section 4.2.2)."""
+    """A leader steps down once a configuration in which it is not a voter commits (thesis section 4.2.2)."""
     hand_on_removal: bool = True
-    """Where it does so, it has another voter campaign at once: nobody waits for a timeout (section 3.10)."""
+    """It then tells another voter to campaign immediately (section 3.10)."""
     lease_reads: bool = False
     """Allow reads from the leader's lease without asking a quorum (section 6.4.1). They are as safe as
     ``clock_drift_ppm`` is true of every node's monotonic clock, and a node keeps its vote to itself
@@ -106,5 +103,5 @@ class Options:
             raise ConfigurationError("lease_reads needs check_quorum")
 
     def at_the_fastest(self, interval: int) -> int:
-        """How much of an interval of other nodes' clocks has surely not passed, by this one's: nanoseconds."""
+        """A duration on this node's clock within which ``interval`` cannot have elapsed on any other's."""
         return interval * (1_000_000 - self.clock_drift_ppm) // 1_000_000

@@ -10,11 +10,11 @@ from .entry import Snapshot
 
 class ProgressState(Enum):
     PROBE = "probe"
-    """Where the logs meet is not known: one message at a time."""
+    """The match point is unknown, so one message is sent at a time."""
     REPLICATE = "replicate"
-    """The logs meet: messages are sent without waiting, ``next_index`` runs ahead."""
+    """The logs match, so messages are pipelined and ``next_index`` runs ahead."""
     SNAPSHOT = "snapshot"
-    """The follower lacks entries that are gone here: it gets a snapshot, a part at a time, and no entries."""
+    """The follower needs compacted entries and is receiving a snapshot."""
 
 
 class Progress:
@@ -47,11 +47,9 @@ class Progress:
         self.matched_at = 0
         """When that became known, nanoseconds."""
         self.lost_index = 0
-        """What ``match_index`` was before it was found that the follower has lost some of it; 0 as long as it has
-        lost nothing."""
+        """``match_index`` before the follower was found to have lost entries; otherwise 0."""
         self.asked = (0, 0)
-        """(index, when) of the newest message that can only be refused at this index by a follower which has lost
-        what it had acknowledged."""
+        """(index, send time) of the newest message whose rejection would prove that acknowledged entries were lost."""
         self.next_index = next_index
         self.state = ProgressState.PROBE
         self.probe_sent = False
@@ -75,23 +73,23 @@ class Progress:
         self.snapshot_offset = 0
         """How much of it the follower has, bytes."""
         self.snapshot_furthest = 0
-        """How much it ever had: after damage it begins anew."""
+        """The highest offset reached. A corrupt transfer restarts from 0."""
         self.snapshot_moved_at = 0
-        """When it last had more than ever before, nanoseconds."""
+        """When ``snapshot_furthest`` last advanced, nanoseconds."""
         self.chunk_sent_at = 0
         """When the part that is not yet answered was asked for, nanoseconds; 0 if there is none."""
         self.chunk_first_at = 0
         """When it was asked for the first time."""
 
     def become_probe(self) -> None:
-        """Whatever was in flight may be lost: start again behind the last known match."""
+        """Whatever was in flight may be lost: start again after the last known match."""
         self._leave()
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
         self.probe_sent = False
 
     def become_snapshot(self, snapshot: Snapshot, now: int) -> None:
-        """Send this snapshot from its beginning; the entries behind it follow."""
+        """Send this snapshot from its beginning; the entries after it follow."""
         self._leave()
         self.snapshot_moved_at = now
         self.state = ProgressState.SNAPSHOT
@@ -99,7 +97,7 @@ class Progress:
         self.next_index = snapshot.last_index + 1
 
     def snapshot_stored(self, offset: int, now: int) -> None:
-        """The follower has so much of the snapshot that it is sent."""
+        """The follower has stored ``offset`` bytes of the snapshot."""
         self.snapshot_offset = offset
         if offset > self.snapshot_furthest:
             self.snapshot_furthest = offset
@@ -137,17 +135,16 @@ class Progress:
         return news
 
     def sent_behind(self, index: int, now: int) -> None:
-        """A message is on its way that fits behind the entry at ``index``, sent at ``now``."""
+        """Record a message with ``prev_log_index == index``."""
         if index == (self.lost_index or self.match_index) and now > self.matched_at:
             self.asked = (index, now)
 
     def has_lost(self, rejected: int, sent_at: int) -> bool:
-        """Whether a refusal proves that the follower has lost what it had acknowledged in this term (S21).
+        """Whether a rejection proves that the follower lost entries it acknowledged in this term.
 
-        It does where it answers a message that was sent after the acknowledgement had come: until then a
-        refusal may be late, or be of a message that came before its time. No leader but this one shortens a
-        log in this term, and this one shortens none that matches its own. From then on the follower
-        counts for nothing, until it shows that it has it all.
+        Only a message sent after the acknowledgement arrived is proof; earlier ones may have been delayed or reordered.
+        No other leader truncates logs in this term, and this one never truncates a matching prefix. The follower then
+        stops counting towards commits until it has the entries again.
         """
         if not rejected or (rejected, sent_at) != self.asked or rejected != (self.lost_index or self.match_index):
             return False
@@ -166,10 +163,9 @@ class Progress:
         return self.lost_index > 0
 
     def refused(self, rejected: int, may_match: int) -> bool:
-        """The follower has no matching entry at ``rejected``. Returns False for a late answer to a
-        message that later knowledge has overtaken, and while a snapshot mends the matter anyway."""
+        """Handle a mismatch at ``rejected``. Returns False for a stale response, or during a snapshot transfer."""
         if rejected <= self.match_index or self.state is ProgressState.SNAPSHOT:
-            return False  # Also when it is no late answer but a follower that lost its log: no storm of probes.
+            return False  # Also avoids a storm of probes to a follower that lost its log.
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
         elif self.next_index - 1 != rejected:

@@ -1,12 +1,11 @@
 """Linearizable reads without writing to the log (Raft thesis section 6.4).
 
-A read may be answered from the state at the commit index that the leader has when the read comes,
-once it is known that it was still the leader *then*: a quorum has answered something that was sent
-afterwards. And the leader must have committed in its own term, or its commit index may be behind
-(S29). Many reads share one round of heartbeats. A follower asks its leader and answers itself.
+A read is served at the leader's commit index as of its arrival, once a quorum has answered a later message and so
+confirmed the leadership. The leader must have committed in its own term, or its commit index may be stale. Reads share
+heartbeat rounds. A follower gets the index from its leader and serves the read itself.
 
-From the lease (section 6.4.1) a read is answered at once: a quorum has answered something sent so
-lately that none of them can have voted for another since, as far as clocks run alike.
+A lease read (section 6.4.1) is served at once, if a quorum answered so recently that, given bounded clock drift, none
+of it can have voted since.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ def handle_read(state: RaftState, event: Read) -> None:
 
 
 def lease_allows_reads(state: RaftState) -> bool:
-    """Judged now, by when the answered messages were *sent* and by this node's clock at its fastest."""
+    """The lease runs from when the answered messages were *sent*, shortened by the maximum clock drift."""
     return (
         state.options.lease_reads
         and not state.lease_forfeited
@@ -84,7 +83,7 @@ def confirm_reads(state: RaftState) -> None:
 def _forward(state: RaftState, request_ids: list[int]) -> None:
     drop_old_reads(state)
     if not state.read_batch:
-        # Chance rather than 1: an answer to a question from before a restart must not pass for one to ours.
+        # Start at a random number, so that a response from before a restart cannot match.
         state.read_batch = state.between(1, 1 << 62)
     state.read_batch += 1
     state.forwarded_reads[state.read_batch] = ForwardedRead(state.now, state.leader, request_ids)
@@ -114,7 +113,7 @@ def handle_read_index_response(state: RaftState, message: ReadIndexResponse) -> 
 
 
 def drop_reads(state: RaftState) -> None:
-    """End the reads that can no longer be answered: this node leads no more, or follows another."""
+    """Refuse the reads that a change of leader has made unanswerable."""
     if state.role is not Role.LEADER:
         while state.pending_reads:
             read = state.pending_reads.popleft()
@@ -127,7 +126,7 @@ def drop_reads(state: RaftState) -> None:
 
 
 def drop_old_reads(state: RaftState) -> None:
-    """A question or its answer may be lost: whoever has waited for an election timeout asks anew."""
+    """Refuse forwarded reads after an election timeout, since the request or response may be lost."""
     for batch, forwarded in list(state.forwarded_reads.items()):
         if state.now - forwarded.asked_at >= state.options.election_timeout:
             _refuse(state, batch)

@@ -1,4 +1,4 @@
-"""When a snapshot of one's own is taken, and what may then go from the log (thesis section 5.1)."""
+"""When to take a snapshot and how far to compact the log (thesis section 5.1)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
     options = state.options
     applied = state.apply_reported
     if options.snapshot_bytes or options.retained_bytes:
-        # Those that a start has left on disk are counted by it.
+        # Entries left on disk were counted at startup.
         first = max(applied_before + 1, state.log.window_start)
         state.applied_bytes += state.sizes.add_entries(state.log.slice(first, applied))
     if state.snapshot_wanted or state.now < state.snapshot_again_at:
@@ -31,12 +31,12 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
 
 
 PARTS_MISSED_MAX = 4
-"""A follower that has not got on for so many times the timeout of a part holds up no snapshot."""
+"""A transfer stalled for this many chunk timeouts no longer delays new snapshots."""
 
 
 def _is_sending_an_older(state: RaftState) -> bool:
-    """Two snapshots are kept. A third would take the one that a follower is getting away from under it, and
-    where snapshots follow faster than one can be sent, it would get none, ever."""
+    """Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
+    can be sent, the follower would never finish one."""
     patience = PARTS_MISSED_MAX * state.options.chunk_timeout
     return any(
         progress.snapshot not in (None, state.snapshot) and state.now - progress.snapshot_moved_at < patience
@@ -45,7 +45,7 @@ def _is_sending_an_older(state: RaftState) -> bool:
 
 
 def label_at(state: RaftState, index: int) -> Snapshot:
-    """The label of a snapshot of the state after ``index``, which is in the window or right before it (S19)."""
+    """The label of a snapshot of the state after ``index``, which is in the window or right before it."""
     log = state.log
     configuration_index, configuration = state.configuration_at(index)
     return Snapshot(index, log.term_at(index), log.time_at(index), configuration, configuration_index)
@@ -64,23 +64,23 @@ def snapshot_taken(state: RaftState, event: SnapshotTaken) -> None:
 
 
 def snapshot_not_taken(state: RaftState) -> None:
-    """Try again, but not at once: what was in its way is there for a while."""
+    """Retry after a delay, since the cause is likely to persist."""
     state.snapshot_wanted = False
     state.snapshot_again_at = state.now + state.options.election_timeout
 
 
 def _retained_behind(state: RaftState, last_index: int) -> int:
-    """Of the entries up to ``last_index``, those behind the index returned stay."""
+    """The highest index that the retention limits allow to be compacted."""
     return max(last_index - state.options.retained_entries, state.sizes.cut(last_index))
 
 
 def compact(state: RaftState) -> None:
-    """Cut the log off in front, except for what somebody still needs."""
+    """Compact the log, keeping entries that are still needed."""
     assert state.snapshot is not None
     index = min(_retained_behind(state, state.snapshot.last_index), state.apply_reported)
     if state.role is Role.LEADER:
         for progress in state.progress.values():
-            # A follower that is receiving a snapshot needs the entries behind it, or it would need the
+            # A follower that is receiving a snapshot needs the entries after it, or it would need the
             # next snapshot as soon as it has this one, and so on.
             alive = state.now - progress.contact_at < state.options.election_timeout
             if progress.state is ProgressState.SNAPSHOT and progress.snapshot is not None and alive:

@@ -1,7 +1,7 @@
 """Handing leadership over (Raft thesis section 3.10).
 
 The leader stops taking proposals, lets the target catch up, and tells it to campaign at once: with
-the whole log, and with a vote request that leader stickiness does not hold up (S08). If that takes
+the whole log, and with a vote request that leader stickiness does not hold up. If that takes
 too long the leader serves on. Nothing of it outlives the term.
 """
 
@@ -37,7 +37,7 @@ def _heard_lately(state: RaftState, peer: str) -> bool:
 
 
 def _best_target(state: RaftState) -> str:
-    """The voter to stay that has the most of the log."""
+    """The most up-to-date responsive voter of the incoming configuration."""
     candidates = [peer for peer in state.configuration.voters if _heard_lately(state, peer)]
     return max(candidates, key=lambda peer: (state.progress[peer].match_index, peer), default="")
 
@@ -57,8 +57,7 @@ def _why_not(state: RaftState, target: str) -> str:
 
 
 def hand_on(state: RaftState) -> None:
-    """This leader is about to give up for good: have somebody campaign at once, rather than wait for a timeout
-    of the others. If that comes to nothing, they wait."""
+    """Tell a voter to campaign before this leader is removed. If that fails, the election timeout applies."""
     target = _best_target(state) if state.transfer is None else state.transfer.target
     if target:
         state.send(target, TimeoutNow(state.current_term))
@@ -76,7 +75,7 @@ def drive_transfer(state: RaftState) -> None:
     elif match_index == state.log.last_index and (
         not transfer.told_at or state.now - transfer.told_at >= state.options.heartbeat_interval
     ):
-        # From here on there may be votes for the target that no lease knows of, however late it acts.
+        # From now on the target may win votes at any time, regardless of the lease.
         state.lease_forfeited = True
         transfer.told_at = max(state.now, 1)
         state.send(transfer.target, TimeoutNow(state.current_term))

@@ -1,4 +1,4 @@
-"""What is under way and will end by itself: a transfer, reads, a snapshot that is being received."""
+"""State of operations in progress: leadership transfers, reads and incoming snapshots."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class PendingRead:
     source: str
     """The follower that asked, or the empty string for this node's own."""
     batch: int
-    """The follower's name for them."""
+    """The follower's batch number."""
     request_ids: list[int] = field(default_factory=list)
     read_index: int = 0
     """The commit index when they came; 0 until this leader has committed in its term."""

@@ -272,7 +272,7 @@ def test_commits_by_a_snapshot_end_where_it_ends_and_others_need_a_leaders_word(
     with pytest.raises(AssertionError, match="without word from a leader"):
         check_step(before, raft, Tick(0), Effects())
     word = AppendEntries(3, 2, 1, 9, 0, [])
-    with pytest.raises(AssertionError, match=r"more than the message proved to match \(S16\)"):
+    with pytest.raises(AssertionError, match=r"more than the message proved to match"):
         check_step(before, raft, Receive(0, "n2", word), Effects())
 
 
