@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from random import Random
 
 from ..sim.disk import Image, SimDisk
-from ..sim.inodes import SECTOR_BYTES, Change, Directory, Inode, Names, patched, rename
+from ..sim.inodes import SECTOR_BYTES, Change, Content, Directory, Inode, Names, patched, rename
 
 MIXED = 2
 """How many random power losses are tried at each place."""
@@ -40,14 +40,14 @@ def aftermaths(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
 
 
 def _image(
-    top: Directory, files: dict[Inode, bytes], names: dict[Directory, Names], *, power: bool = False, above: str = ""
+    top: Directory, files: dict[Inode, Content], names: dict[Directory, Names], *, power: bool = False, above: str = ""
 ) -> Image:
     """What a kill or a ``power`` loss leaves, with these ``files`` and ``names`` replaced."""
     found: Image = {}
     for name, node in names.get(top, top.synced if power else top.seen).items():
         path = f"{above}/{name}"
         if isinstance(node, Inode):
-            found[path] = files.get(node, node.medium if power else node.cache)
+            found[path] = bytes(files.get(node, node.medium if power else node.cache))
         else:
             found |= {path: None, **_image(node, files, names, power=power, above=path)}
     return found

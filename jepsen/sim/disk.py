@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from ...storage.disk import Buffer
 from .agenda import ProcessEnded
-from .inodes import Change, Directory, Inode, NameChange
+from .inodes import Change, Content, Directory, Inode, NameChange, patched
 
 NO_LIMIT = 1 << 60
 OPERATIONS = frozenset(
@@ -30,7 +30,7 @@ Image = dict[str, bytes | None]
 
 class LastWrite(NamedTuple):
     inode: Inode
-    before: bytes
+    before: Content
     change: Change
 
 
@@ -64,7 +64,7 @@ class SimDisk:
         directories = {"": self.top}
         for path, content in (image or {}).items():
             above, _, name = path.rpartition("/")
-            node = directories.setdefault(path, Directory()) if content is None else Inode(content)
+            node = directories.setdefault(path, Directory()) if content is None else Inode(Content.of(content))
             directories[above].seen[name] = directories[above].synced[name] = node
 
     # -- faults -------------------------------------------------------------------------------------
@@ -103,14 +103,16 @@ class SimDisk:
     def poke(self, path: Path, content: bytes) -> None:
         """Damage: replace a file's content in the cache and on the medium."""
         inode = self._inode(path)
-        inode.cache = inode.medium = content
+        inode.cache = inode.medium = Content.of(content)
         inode.pending.clear()
 
     def rot(self, path: Path, offset: int, mask: int = 0x40) -> None:
         """Damage: flip bits of one byte in the cache and on the medium."""
         inode = self._inode(path)
         inode.cache, inode.medium = (
-            content[:offset] + bytes(byte ^ mask for byte in content[offset : offset + 1]) + content[offset + 1 :]
+            patched(content, Change(offset, bytes([bytes(content)[offset] ^ mask])))
+            if offset < content.size
+            else content
             for content in (inode.cache, inode.medium)
         )
 
@@ -136,14 +138,15 @@ class SimDisk:
 
     def image(self) -> Image:
         with self.mutex:
-            return {path: node.cache if isinstance(node, Inode) else None for path, node in self.top.walk()}
+            return {path: bytes(node.cache) if isinstance(node, Inode) else None for path, node in self.top.walk()}
 
     def files(self) -> list[Path]:
         return sorted(Path(path) for path, content in self.image().items() if content is not None)
 
     @property
     def used_bytes(self) -> int:
-        return sum(len(content) for content in self.image().values() if content)
+        with self.mutex:
+            return sum(node.cache.size for _, node in self.top.walk() if isinstance(node, Inode))
 
     @property
     def capacity_left(self) -> int:
@@ -210,13 +213,13 @@ class SimDisk:
 
     def read(self, path: Path) -> bytes:
         with self.step("read"):
-            return self._inode(path).cache
+            return bytes(self._inode(path).cache)
 
     def read_at(self, path: Path, offset: int, length: int) -> bytes:
         return self.read(path)[offset : offset + length]
 
     def size(self, path: Path) -> int:
-        return len(self._inode(path).cache)
+        return self._inode(path).cache.size
 
     def free_bytes(self, path: Path) -> int:
         self.node(path)
@@ -274,7 +277,7 @@ class SimFile:
     def write_at(self, offset: int, buffers: Sequence[Buffer]) -> int:
         disk, inode, data = self._disk, self._inode, b"".join(buffers)
         with disk.step("write"):
-            taken = min(len(data), disk.write_bytes_max, max(0, len(inode.cache) - offset) + disk.capacity_left)
+            taken = min(len(data), disk.write_bytes_max, max(0, inode.cache.size - offset) + disk.capacity_left)
             if data and not taken:
                 raise _error(errno.ENOSPC)
             disk.last_write = LastWrite(inode, inode.cache, Change(offset, data[:taken]))

@@ -22,16 +22,38 @@ class Change(NamedTuple):
     data: bytes | None
 
 
-def patched(content: bytes, change: Change) -> bytes:
+class Content(NamedTuple):
+    """``head``, padded with zeros to ``size``. Otherwise each write would copy a segment's preallocated mebibyte."""
+
+    head: bytes
+    size: int
+
+    @classmethod
+    def of(cls, data: bytes) -> Content:
+        return cls(data, len(data))
+
+    def __bytes__(self) -> bytes:
+        return self.head.ljust(self.size, b"\0")
+
+
+EMPTY = Content.of(b"")
+
+
+def patched(content: Content, change: Change) -> Content:
     offset, data = change
-    head = content[:offset].ljust(offset, b"\0")
-    return head if data is None else b"".join((head, data, content[offset + len(data) :]))
+    head = content.head[:offset]
+    if data is None:
+        return Content(head, offset)
+    end = offset + len(data)
+    if end < len(content.head) or data != bytes(len(data)):
+        head = b"".join((head.ljust(offset, b"\0"), data, content.head[end:]))
+    return Content(head, max(content.size, end))
 
 
 class Inode:
     __slots__ = ("cache", "medium", "pending")
 
-    def __init__(self, content: bytes = b"") -> None:
+    def __init__(self, content: Content = EMPTY) -> None:
         self.cache = content
         self.medium = content
         self.pending: list[Change] = []
@@ -40,7 +62,7 @@ class Inode:
         self.cache = patched(self.cache, change)
         self.pending.append(change)
 
-    def medium_with(self, changes: Iterable[Change]) -> bytes:
+    def medium_with(self, changes: Iterable[Change]) -> Content:
         return reduce(patched, changes, self.medium)
 
     def sync(self, *, metadata: bool, fails: bool = False) -> None:
@@ -51,7 +73,7 @@ class Inode:
         covered = [change for change in self.pending if metadata or change.data is not None]
         if not fails:
             self.medium = self.medium_with(covered)
-        self.pending = [Change(len(self.cache), None)] if len(covered) < len(self.pending) else []
+        self.pending = [Change(self.cache.size, None)] if len(covered) < len(self.pending) else []
 
     def after_power_loss(self, chance: Random | None) -> Inode:
         if chance is None:

@@ -22,7 +22,7 @@ class Aftermath(NamedTuple):
 
 def contents(node: Inode | Directory) -> object:
     if isinstance(node, Inode):
-        return node.cache
+        return bytes(node.cache)
     return tuple(sorted((name, contents(child)) for name, child in node.seen.items() if name != "lock"))
 
 
