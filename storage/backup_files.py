@@ -32,7 +32,7 @@ from ..raft.core.errors import (
     UnknownEntry,
 )
 from .disk import Disk, write_fully
-from .failures import disk_failure
+from .failures import disk_errors, disk_failure
 from .records import SECTOR_BYTES
 from .statefiles import TEMPORARY, create_anew
 
@@ -224,16 +224,12 @@ class BackupDraft:
         self._checksum = 0
         self._ours = True
         refuse_existing(disk, path, overwrite=overwrite)
-        try:
+        with disk_errors("creating", self._temporary):
             self._file = create_anew(disk, self._temporary)
-        except OSError as error:
-            raise disk_failure(error, "creating", self._temporary) from error
 
     def append(self, data: bytes) -> None:
-        try:
+        with disk_errors("writing", self._temporary):
             write_fully(self._file, self._contents_at + self._size_bytes, [data])
-        except OSError as error:
-            raise disk_failure(error, "writing", self._temporary) from error
         self._size_bytes += len(data)
         self._checksum = int(google_crc32c.extend(self._checksum, data))
 
@@ -280,9 +276,7 @@ class BackupDraft:
 
 def refuse_existing(disk: Disk, path: Path, *, overwrite: bool) -> None:
     """Raises SnapshotExists if ``path`` exists without ``overwrite``, StorageError if its directory is missing."""
-    try:
+    with disk_errors("listing", path.parent):
         names = disk.list_directory(path.parent)
-    except OSError as error:
-        raise disk_failure(error, "listing", path.parent) from error
     if path.name in names and not overwrite:
         raise SnapshotExists(f"{path} exists; nothing was written", next_step="name another file, or add --force")

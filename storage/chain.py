@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from .disk import Disk
-from .failures import corrupt_file, disk_failure
+from .failures import corrupt_file, disk_errors, disk_failure
 from .room import Room
 from .segments import (
     HEADER_BYTES,
@@ -44,10 +44,7 @@ class Manifest(NamedTuple):
 def read_manifest(disk: Disk, directory: Path, instance: bytes) -> Manifest:
     """Raises StorageCorrupt, StorageFormatUnknown, StorageError."""
     path = directory / MANIFEST
-    try:
-        body = read_state(disk, path, MANIFEST, VERSION)
-    except FileNotFoundError as error:
-        raise corrupt_file(path, "it is missing") from error
+    body = read_state(disk, path, MANIFEST, VERSION)
     first, last = body.get("first_segment", 1), body.get("last_segment")
     if body.get("instance") != instance or type(first) is not int or type(last) is not int:
         raise corrupt_file(path, "it belongs to another directory")
@@ -101,15 +98,13 @@ def trim(disk: Disk, directory: Path, instance: bytes, manifest: Manifest, spare
 def remove_before(disk: Disk, directory: Path, first: int, spare: Spare | None = None) -> None:
     """Delete the segments that the manifest no longer counts, oldest first, or keep one as the spare."""
     numbers = sorted(number for number in _numbers(disk, directory) if number < first)
-    try:
+    with disk_errors("trimming", directory):
         for number in numbers:
             path = directory / segment_name(number)
             if spare is None or not spare.recycle(path):
                 disk.unlink(path)
         if numbers:
             disk.sync_directory(directory)
-    except OSError as error:
-        raise disk_failure(error, "trimming", directory) from error
 
 
 def _numbers(disk: Disk, directory: Path) -> list[int]:

@@ -10,11 +10,10 @@ from ..raft.core.entry import Snapshot
 from ..raft.core.errors import StorageCorrupt
 from .disk import Disk, RealDisk
 from .failures import corrupt_file
-from .formatting import BOOT, INSTANCES, SNAPSHOTS, Identity, is_directory, refuse_unfinished
-from .identity import read_identity
+from .formatting import INSTANCES, SNAPSHOTS, Identity, is_directory, refuse_unfinished
+from .identity import read_boot, read_identity
 from .reader import ATTEMPTS, read_log
 from .recovery import Recovered
-from .snapshot_files import Owner
 from .snapshots import check_log_follows, find_newest, verify
 from .statefiles import read_state
 
@@ -40,10 +39,8 @@ def check_directory(path: str | os.PathLike[str], disk: Disk | None = None) -> C
     disk = RealDisk() if disk is None else disk
     identity = read_identity(disk, root)
     refuse_unfinished(disk, root)
-    boot = _state(disk, root / BOOT, BOOT).get("boot")
-    if type(boot) is not int:
-        raise corrupt_file(root / BOOT, "its count is missing")
-    _state(disk, root / INSTANCES, INSTANCES)
+    boot = read_boot(disk, root)
+    read_state(disk, root / INSTANCES, INSTANCES)
     log = read_log(root, disk)
     for _ in range(ATTEMPTS - 1):
         try:
@@ -57,7 +54,7 @@ def check_directory(path: str | os.PathLike[str], disk: Disk | None = None) -> C
 def _snapshot(disk: Disk, root: Path, identity: Identity, log: Recovered) -> Snapshot | None:
     file = None
     if is_directory(disk, root / SNAPSHOTS):
-        file = find_newest(disk, root / SNAPSHOTS, Owner(bytes.fromhex(identity.instance_id), identity.incarnation))
+        file = find_newest(disk, root / SNAPSHOTS, identity.owner)
     check_log_follows(root / SNAPSHOTS, None if file is None else file.label, log)
     if file is None:
         return None
@@ -68,10 +65,3 @@ def _snapshot(disk: Disk, root: Path, identity: Identity, log: Recovered) -> Sna
     except Exception as error:
         raise corrupt_file(file.path, f"it cannot be read ({error})") from error
     return file.label
-
-
-def _state(disk: Disk, path: Path, kind: str) -> dict[str, object]:
-    try:
-        return read_state(disk, path, kind)
-    except FileNotFoundError as error:
-        raise corrupt_file(path, "it is missing") from error

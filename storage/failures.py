@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from errno import EDQUOT, EIO, ENOSPC, EROFS
 from pathlib import Path
 
@@ -34,6 +36,15 @@ def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
         tried=tried,
         next_step=_NEXT_STEP.get(error.errno or 0, f"check the permissions and the device of {path.parent}"),
     )
+
+
+@contextmanager
+def disk_errors(doing: str, path: Path) -> Iterator[None]:
+    """Raise an OSError from the block as a :func:`disk_failure`."""
+    try:
+        yield
+    except OSError as error:
+        raise disk_failure(error, doing, path) from error
 
 
 LOST_NODE = (

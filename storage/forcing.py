@@ -26,14 +26,14 @@ from ..raft.core.errors import ConfigurationError, StorageError
 from ..raft.core.events import Persist
 from ..raft.logs import get_logger
 from .disk import Disk, RealDisk
-from .failures import corrupt_file, disk_failure
+from .failures import corrupt_file, disk_errors
 from .formatting import IDENTITY, INSTANCES, RECOVERING, Identity, write_identity
 from .identity import DataDirectory, read_identity
 from .log_store import FileLogStore
 from .reader import read_log, read_snapshot
 from .recovery import Recovered
 from .snapshots import FileSnapshotStore, check_log_follows
-from .statefiles import read_state, write_state
+from .statefiles import decode_state, read_optional, write_state
 
 _log = get_logger("fencepost.storage")
 
@@ -70,10 +70,9 @@ class Recovering(NamedTuple):
     @classmethod
     def read(cls, disk: Disk, root: Path) -> Recovering | None:
         path = root / RECOVERING
-        try:
-            body = read_state(disk, path, RECOVERING)
-        except FileNotFoundError:
+        if (data := read_optional(disk, path)) is None:
             return None
+        body = decode_state(path, RECOVERING, data)
         try:
             entry = Entry(*body["entry"])
             decode_configuration(entry.data)
@@ -208,8 +207,6 @@ def _append(directory: DataDirectory, entry: Entry) -> None:
 
 
 def _finish(disk: Disk, root: Path) -> None:
-    try:
+    with disk_errors("finishing", root / RECOVERING):
         disk.unlink(root / RECOVERING)
         disk.sync_directory(root)
-    except OSError as error:
-        raise disk_failure(error, "finishing", root / RECOVERING) from error

@@ -16,7 +16,7 @@ from ..raft.core.level import FIRST_VERSIONS, check_supported
 from ..raft.logs import get_logger
 from .chain import MANIFEST, Manifest, last_segment, write_manifest
 from .disk import Disk
-from .failures import corrupt_file, disk_failure
+from .failures import corrupt_file, disk_errors
 from .segments import (
     HEADER_BYTES,
     SegmentHeader,
@@ -25,6 +25,7 @@ from .segments import (
     segment_name,
     segment_number,
 )
+from .snapshot_files import Owner
 from .standing import EMPTY
 from .statefiles import decode_state, write_state
 
@@ -55,6 +56,10 @@ class Identity(NamedTuple):
     level: int = 1
     """The highest feature level that the node has applied."""
 
+    @property
+    def owner(self) -> Owner:
+        return Owner(bytes.fromhex(self.instance_id), self.incarnation)
+
 
 def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     """Above level 1 the file has format 2, so that versions without feature levels refuse the directory."""
@@ -80,22 +85,22 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
     try:
         level = int(body.get("level", 1))
         check_supported(level, body.get("needs", ""), str(path.parent))
-        instance_id = _text(body["instance_id"])
+        instance_id = require_string(body["instance_id"])
         if len(bytes.fromhex(instance_id)) != 16:
             raise ValueError("an instance id has 32 hexadecimal digits")
         return Identity(
-            cluster_id=_text(body["cluster_id"]),
+            cluster_id=require_string(body["cluster_id"]),
             incarnation=int(body["incarnation"]),
-            node_id=_text(body["node_id"]),
+            node_id=require_string(body["node_id"]),
             instance_id=instance_id,
-            voters=tuple(map(_text, body["voters"])),
+            voters=tuple(map(require_string, body["voters"])),
             level=level,
         )
     except (KeyError, TypeError, ValueError) as error:
         raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
 
 
-def _text(value: Any) -> str:
+def require_string(value: Any) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{value!r} is not a string")
     return value
@@ -110,10 +115,8 @@ def is_directory(disk: Disk, path: Path) -> bool:
 
 
 def names_in(disk: Disk, directory: Path) -> frozenset[str]:
-    try:
+    with disk_errors("listing", directory):
         return frozenset(disk.list_directory(directory))
-    except OSError as error:
-        raise disk_failure(error, "listing", directory) from error
 
 
 def refuse_unfinished(disk: Disk, root: Path) -> None:
@@ -153,10 +156,8 @@ def refuse_orphaned(disk: Disk, root: Path) -> None:
         if number is None:
             continue
         # Formatting leaves a first segment without records. Anything else was in use.
-        try:
+        with disk_errors("reading", root / LOG / name):
             used = number != 1 or any(disk.read(root / LOG / name)[HEADER_BYTES:])
-        except OSError as error:
-            raise disk_failure(error, "reading", root / LOG / name) from error
         if used:
             raise _without_identity(root, f"{LOG}/{name}")
 
@@ -182,23 +183,19 @@ def format_directory(
     instance = bytes.fromhex(identity.instance_id)
     log_path = root / LOG
     write_identity(disk, root / marker, identity)
-    try:
+    with disk_errors("formatting", root):
         _clear_log(disk, log_path)
         if not is_directory(disk, root / SNAPSHOTS):
             disk.make_directory(root / SNAPSHOTS)
         disk.sync_directory(root)
-    except OSError as error:
-        raise disk_failure(error, "formatting", root) from error
     create_segment(disk, log_path, SegmentHeader(1, 0, entropy(16), instance, EMPTY))
     write_manifest(disk, log_path, instance, Manifest(1, 1))
     write_state(disk, root / BOOT, BOOT, {"boot": 0})
     write_state(disk, root / INSTANCES, INSTANCES, {})
     fill()
-    try:
+    with disk_errors("formatting", root):
         disk.rename(root / marker, root / IDENTITY)
         disk.sync_directory(root)
-    except OSError as error:
-        raise disk_failure(error, "formatting", root) from error
     _log.info("directory_formatted", path=os.fspath(root), node=identity.node_id, instance=identity.instance_id)
 
 

@@ -22,7 +22,6 @@ import errno
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 from ..raft.core.errors import (
     DirectoryLocked,
@@ -32,7 +31,7 @@ from ..raft.core.errors import (
     DirectoryOfOtherNode,
 )
 from .disk import Disk, Lock, RealDisk
-from .failures import corrupt_file, disk_failure
+from .failures import corrupt_file, disk_errors, disk_failure
 from .formatting import (
     BOOT,
     FORMATTING,
@@ -50,11 +49,12 @@ from .formatting import (
     names_in,
     refuse_orphaned,
     refuse_unfinished,
+    require_string,
     write_identity,
 )
 from .reserve import RESERVE, RESERVE_BYTES, Reserve
 from .segments import clear_temporaries
-from .statefiles import TEMPORARY, read_state, write_state
+from .statefiles import TEMPORARY, read_optional, read_state, write_state
 
 _OURS = frozenset({LOCK, IDENTITY, FORMATTING, RESTORING, RECOVERING, BOOT, INSTANCES, LOG, SNAPSHOTS, RESERVE})
 _FOREIGN_ALLOWED = frozenset({"lost+found"})
@@ -191,7 +191,7 @@ def read_identity(disk: Disk, root: Path) -> Identity:
 
     Raises StorageCorrupt, StorageFormatUnknown; DirectoryMismatch if there is none.
     """
-    return decode_identity(root / IDENTITY, _read_optional(disk, root / IDENTITY))
+    return decode_identity(root / IDENTITY, read_optional(disk, root / IDENTITY))
 
 
 # -- checks before anything is touched --------------------------------------------------------------
@@ -201,7 +201,7 @@ def make_root(disk: Disk, root: Path) -> None:
     """Make the directory and what is missing above it, each name durable before the next."""
     missing: list[Path] = []
     place = root
-    try:
+    with disk_errors("making", root):
         while not is_directory(disk, place):
             missing.append(place)
             place = place.parent
@@ -215,8 +215,6 @@ def make_root(disk: Disk, root: Path) -> None:
         for directory in reversed(missing):
             disk.make_directory(directory)
             disk.sync_directory(directory.parent)
-    except OSError as error:
-        raise disk_failure(error, "making", root) from error
 
 
 def _refuse_foreign(disk: Disk, root: Path) -> None:
@@ -270,18 +268,9 @@ def _holder(disk: Disk, path: Path) -> str:
 # -- reading state files ----------------------------------------------------------------------------
 
 
-def _read_optional(disk: Disk, path: Path) -> bytes | None:
-    try:
-        return disk.read(path)
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise disk_failure(error, "reading", path) from error
-
-
 def _find_identity(disk: Disk, root: Path) -> Identity | None:
     """The identity, or None where there is none yet and formatting may begin."""
-    data = _read_optional(disk, root / IDENTITY)
+    data = read_optional(disk, root / IDENTITY)
     if data is None:
         refuse_orphaned(disk, root)
         return None
@@ -290,26 +279,11 @@ def _find_identity(disk: Disk, root: Path) -> Identity | None:
 
 def _read_instances(disk: Disk, root: Path) -> dict[str, str]:
     path = root / INSTANCES
+    body = read_state(disk, path, INSTANCES)
     try:
-        body = read_state(disk, path, INSTANCES)
-    except FileNotFoundError as error:
-        raise corrupt_file(path, "it is missing") from error
-    try:
-        return {_text(node): _text(instance) for node, instance in body.items()}
+        return {require_string(node): require_string(instance) for node, instance in body.items()}
     except TypeError as error:
         raise corrupt_file(path, str(error)) from error
-
-
-def _text(value: Any) -> str:
-    if not isinstance(value, str):
-        raise TypeError(f"{value!r} is not a string")
-    return value
-
-
-def _count(value: Any) -> int:
-    if type(value) is not int or value < 0:
-        raise TypeError(f"{value!r} is not a count")
-    return value
 
 
 def _free_bytes(disk: Disk, root: Path) -> int:
@@ -320,14 +294,15 @@ def _free_bytes(disk: Disk, root: Path) -> int:
         return 0
 
 
+def read_boot(disk: Disk, root: Path) -> int:
+    boot = read_state(disk, root / BOOT, BOOT).get("boot")
+    if type(boot) is not int or boot < 0:
+        raise corrupt_file(root / BOOT, "its count is missing")
+    return boot
+
+
 def _raise_boot(disk: Disk, root: Path) -> int:
-    path = root / BOOT
     clear_temporaries(disk, root)
-    try:
-        boot = _count(read_state(disk, path, BOOT)["boot"]) + 1
-    except FileNotFoundError as error:
-        raise corrupt_file(path, "it is missing") from error
-    except (KeyError, TypeError) as error:
-        raise corrupt_file(path, f"its count is missing ({error})") from error
-    write_state(disk, path, BOOT, {"boot": boot})
+    boot = read_boot(disk, root) + 1
+    write_state(disk, root / BOOT, BOOT, {"boot": boot})
     return boot

@@ -7,8 +7,11 @@ be synced yet.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import aiofiles
 
@@ -18,12 +21,20 @@ from .disk import Disk, RealDisk
 from .formatting import IDENTITY, LOG, SNAPSHOTS, Identity, decode_identity, is_directory
 from .identity import read_identity
 from .recovery import Recovered, load_log
-from .snapshot_files import Owner, SnapshotFile
 from .snapshots import find_newest
+
+_T = TypeVar("_T")
 
 ATTEMPTS = 3
 """A running node's files can look corrupt: a read may see a later record before an earlier one, or a snapshot may be
 replaced meanwhile. Real corruption persists."""
+
+
+def _retrying(read: Callable[[], _T]) -> _T:
+    for _ in range(ATTEMPTS - 1):
+        with suppress(StorageCorrupt):
+            return read()
+    return read()
 
 
 def read_log(path: str | os.PathLike[str], disk: Disk | None = None) -> Recovered:
@@ -35,12 +46,7 @@ def read_log(path: str | os.PathLike[str], disk: Disk | None = None) -> Recovere
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk
     instance = bytes.fromhex(read_identity(disk, root).instance_id)
-    for _ in range(ATTEMPTS - 1):
-        try:
-            return load_log(disk, root / LOG, instance).recovered
-        except StorageCorrupt:
-            continue
-    return load_log(disk, root / LOG, instance).recovered
+    return _retrying(lambda: load_log(disk, root / LOG, instance).recovered)
 
 
 def read_snapshot(path: str | os.PathLike[str], disk: Disk | None = None) -> Snapshot | None:
@@ -48,19 +54,9 @@ def read_snapshot(path: str | os.PathLike[str], disk: Disk | None = None) -> Sna
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk
     identity = read_identity(disk, root)
-    owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
     if not is_directory(disk, root / SNAPSHOTS):
         return None
-    for _ in range(ATTEMPTS - 1):
-        try:
-            return _label(find_newest(disk, root / SNAPSHOTS, owner))
-        except StorageCorrupt:
-            # It may have been deleted between its name and its content, for a newer one.
-            continue
-    return _label(find_newest(disk, root / SNAPSHOTS, owner))
-
-
-def _label(file: SnapshotFile | None) -> Snapshot | None:
+    file = _retrying(lambda: find_newest(disk, root / SNAPSHOTS, identity.owner))
     return None if file is None else file.label
 
 

@@ -27,7 +27,7 @@ from ..raft.core.errors import ConfigurationError, DirectoryOccupied
 from ..raft.logs import get_logger
 from .backup_files import BackupFile, backup_contents, damaged
 from .disk import Disk, RealDisk
-from .failures import disk_failure
+from .failures import disk_errors
 from .formatting import (
     BOOT,
     FORMATTING,
@@ -44,7 +44,7 @@ from .formatting import (
 )
 from .identity import make_root, take_lock
 from .intake import Intake
-from .snapshot_files import Draft, Owner
+from .snapshot_files import Draft
 from .snapshots import verified, verify
 from .statefiles import TEMPORARY
 from .volumes import VolumeFiles
@@ -153,14 +153,12 @@ def _refuse_occupied(disk: Disk, root: Path) -> None:
 
 def _clear(disk: Disk, root: Path) -> None:
     """Delete the remains of an interrupted restore, which no node has used."""
-    try:
+    with disk_errors("clearing", root):
         for folder in (LOG, SNAPSHOTS):
             if is_directory(disk, root / folder):
                 for name in sorted(disk.list_directory(root / folder)):
                     disk.unlink(root / folder / name)
                 disk.sync_directory(root / folder)
-    except OSError as error:
-        raise disk_failure(error, "clearing", root) from error
 
 
 def _write_snapshot(
@@ -171,8 +169,7 @@ def _write_snapshot(
     snapshot: Snapshot,
     read_state: Callable[[Iterator[bytes]], object],
 ) -> None:
-    owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
-    draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, owner)
+    draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, identity.owner)
     intake = Intake(draft, VolumeFiles(disk, root / SNAPSHOTS))
     for part in backup_contents(disk, file):  # Verifies the checksum.
         intake.append(part)

@@ -30,7 +30,7 @@ from ..raft.core.contents import CATALOG_HEAD_BYTES, VolumeName, catalog_bytes, 
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import UnknownEntry
 from .disk import Disk, write_fully
-from .failures import corrupt_file, disk_failure, format_unknown
+from .failures import corrupt_file, disk_errors, disk_failure, format_unknown
 from .records import GROUP, SECTOR_BYTES
 from .statefiles import create_anew
 
@@ -193,16 +193,12 @@ class Draft:
         self._path = path
         self._owner = owner
         self._contents_at = self._end = header_bytes(label)
-        try:
+        with disk_errors("creating", path):
             self._file = create_anew(disk, path)
-        except OSError as error:
-            raise disk_failure(error, "creating", path) from error
 
     def append(self, data: bytes) -> None:
-        try:
+        with disk_errors("writing", self._path):
             self._end += write_fully(self._file, self._end, [data])
-        except OSError as error:
-            raise disk_failure(error, "writing", self._path) from error
         self.size_bytes += len(data)
         self.checksum = int(google_crc32c.extend(self.checksum, data))
 

@@ -7,6 +7,7 @@ is that of the kind: each goes its own way.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -15,7 +16,7 @@ import google_crc32c
 import msgpack
 
 from .disk import Disk, File, write_fully
-from .failures import corrupt_file, disk_failure, format_unknown
+from .failures import corrupt_file, disk_errors, format_unknown
 
 MAGIC = b"fencepst"
 VERSION = 1
@@ -56,25 +57,26 @@ def decode_state(path: Path, kind: str, data: bytes, newest: int = VERSION) -> d
 
 
 def read_state(disk: Disk, path: Path, kind: str, newest: int = VERSION) -> dict[str, Any]:
-    """Read and check a state file. FileNotFoundError is left to the caller, who knows what it means."""
-    try:
-        data = disk.read(path)
-    except FileNotFoundError:
-        raise
-    except OSError as error:
-        raise disk_failure(error, "reading", path) from error
+    """Read and check a state file. A missing one is StorageCorrupt."""
+    data = read_optional(disk, path)
+    if data is None:
+        raise corrupt_file(path, "it is missing")
     return decode_state(path, kind, data, newest)
+
+
+def read_optional(disk: Disk, path: Path) -> bytes | None:
+    with disk_errors("reading", path), suppress(FileNotFoundError):
+        return disk.read(path)
+    return None
 
 
 def write_state(disk: Disk, path: Path, kind: str, body: dict[str, Any], version: int = VERSION) -> None:
     """Replace a state file atomically and durably: sync the contents, rename, then sync the directory."""
     temporary = path.with_name(path.name + TEMPORARY)
-    try:
+    with disk_errors("writing", path):
         write_new_file(disk, temporary, encode_state(kind, body, version))
         disk.rename(temporary, path)
         disk.sync_directory(path.parent)
-    except OSError as error:
-        raise disk_failure(error, "writing", path) from error
 
 
 def write_new_file(disk: Disk, path: Path, content: bytes) -> None:
