@@ -7,7 +7,7 @@ import sqlite3
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import quote
 
 from ...jepsen.cluster.local import read_log_lines
@@ -21,15 +21,6 @@ from ...storage.recovery import Recovered
 from .payments import JOURNAL_FILE, LEDGER_FILE, Payment
 
 
-class LedgerEntry(NamedTuple):
-    """A row of the application's own table."""
-
-    payment: str
-    account: str
-    cents: int
-    memo: str
-
-
 @dataclass(frozen=True, slots=True)
 class Evidence:
     submitted: list[Payment]
@@ -41,7 +32,8 @@ class Evidence:
     exit_codes: list[tuple[str, int]]
     """For each node that got SIGTERM."""
     ledger: Ledger
-    entries: list[LedgerEntry]
+    entries: list[Payment]
+    """The rows of the application's own table."""
     logs: dict[str, Recovered]
     node_logs: dict[str, list[dict[str, Any]]]
 
@@ -73,13 +65,13 @@ def _read_log(path: Path) -> Recovered:
     return log
 
 
-def _read_entries(path: Path) -> list[LedgerEntry]:
+def _read_entries(path: Path) -> list[Payment]:
     try:
         with closing(sqlite3.connect(f"file:{quote(str(path.absolute()))}?mode=ro", uri=True)) as connection:
             rows = connection.execute("SELECT payment, account, cents, memo FROM entries ORDER BY rowid").fetchall()
     except sqlite3.Error as error:
         raise CheckFailed(f"{path} cannot be read: {error}") from error
-    return [LedgerEntry(*row) for row in rows]
+    return [Payment(*row) for row in rows]
 
 
 def replay(entries: list[Entry]) -> OutboxMachine:

@@ -51,15 +51,15 @@ def money(cents: int) -> str:
 
 def _exactly_once(evidence: Evidence) -> Finding:
     """Judged by the application's table, not by fencepost's own records."""
-    counts = Counter(entry.payment for entry in evidence.entries)
-    by_id = {entry.payment: entry for entry in evidence.entries}
+    counts = Counter(entry.operation_id for entry in evidence.entries)
+    by_id = {entry.operation_id: entry for entry in evidence.entries}
     problems = []
     for payment in evidence.submitted:
         count = counts.pop(payment.operation_id, 0)
         answer = evidence.answers.get(payment.operation_id) or evidence.errors.get(payment.operation_id, "no answer")
         if count != 1:
             problems.append(f"{payment.operation_id} took effect {count} times (its client received: {answer})")
-        elif tuple(by_id[payment.operation_id]) != tuple(payment):
+        elif by_id[payment.operation_id] != payment:
             stored = by_id[payment.operation_id]
             problems.append(f"{payment.operation_id} was submitted as {payment[1:]} but stored as {stored[1:]}")
         if answer != OperationState.SUCCEEDED:

@@ -10,7 +10,6 @@ not checked. Each call is logged before it is answered, and the log is the API's
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import json
 import sys
 import time
@@ -95,11 +94,6 @@ def read_calls(path: Path) -> list[dict[str, Any]]:
         return []
     text = path.read_text(encoding="utf-8")
     return [json.loads(line) for line in text[: text.rfind("\n") + 1].splitlines()]
-
-
-def payload_digest(payload: bytes) -> bytes:
-    """The digest by which the simulation identifies a payload."""
-    return hashlib.blake2b(payload, digest_size=8).digest()
 
 
 if __name__ == "__main__":

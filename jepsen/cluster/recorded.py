@@ -20,9 +20,8 @@ from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Refusal
 from ..invariants.ledger import Ledger
 from ..invariants.observed import Leadership
 from ..sim.memory_resource import MemoryStore
-from ..sim.resource import AttemptRecord, ResourceCall, ResourceSpec
+from ..sim.resource import AttemptRecord, ResourceCall, ResourceSpec, payload_digest
 from .evidence import EffectRow, Evidence, KeyedCall, ResourceRecord
-from .keyed_api import payload_digest
 from .nemesis import CLOCK_JUMP_NS
 from .workload import EFFECTS
 

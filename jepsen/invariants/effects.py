@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
-
 from ...raft.core.entry import EntryKind
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.codec import Redrive, decode, digest
 from ...raft.outbox.operation import TERMINAL, Operation, OperationState
 from ...raft.ports import AttemptStatus, Guarantee
-from ..sim.resource import AttemptRecord, OutsideResource, ResourceCall
+from ..sim.resource import AttemptRecord, OutsideResource, ResourceCall, payload_digest
 from .calls import effects_of, text
 from .ledger import Ledger
 from .property import Property
@@ -88,7 +86,7 @@ class EffectCommitted(Property):
             raise self.broken(f"{what}, which repeats the one at {self.ledger.first_index[command.operation_id]}")
         sent = (attempt.operation_id, call.resource, attempt.lane, attempt.digest, attempt.payload_digest)
         known = (
-            command.operation_id, command.resource, command.lane, digest(command), _payload_digest(command.payload),
+            command.operation_id, command.resource, command.lane, digest(command), payload_digest(command.payload),
         )  # fmt: skip
         if sent != known:
             raise self.broken(f"{what}, with {sent}; committed there is {known}")
@@ -106,14 +104,9 @@ class EffectCommitted(Property):
             operation is None
             or operation.place < attempt.index
             or (operation.resource, operation.lane) != (call.resource, attempt.lane)
-            or (operation.digest, _payload_digest(operation.payload)) != (attempt.digest, attempt.payload_digest)
+            or (operation.digest, payload_digest(operation.payload)) != (attempt.digest, attempt.payload_digest)
         ):
             raise self.broken(f"{what}, and the state holds {operation}")
-
-
-def _payload_digest(payload: bytes) -> bytes:
-    """As a resource records what has arrived."""
-    return hashlib.blake2b(payload, digest_size=8).digest()
 
 
 _ENDED = (*TERMINAL, OperationState.IN_DOUBT)

@@ -45,6 +45,10 @@ class ResourceSpec(NamedTuple):
     """Whether it answers queries about operations. Needs a fence, or an attempt could arrive after the answer."""
 
 
+def payload_digest(payload: bytes) -> bytes:
+    return hashlib.blake2b(payload, digest_size=8).digest()
+
+
 class AttemptRecord(NamedTuple):
     """One attempt of a call, and its outcome."""
 
@@ -278,7 +282,7 @@ class OutsideResource:
                     attempt.lane,
                     attempt.number,
                     attempt.digest,
-                    hashlib.blake2b(attempt.payload, digest_size=8).digest(),
+                    payload_digest(attempt.payload),
                     outcome,
                 )
                 for attempt, outcome in zip(attempts, outcomes, strict=True)

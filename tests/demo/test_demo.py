@@ -199,20 +199,20 @@ def test_sound_evidence_proves_everything(evidence: Evidence) -> None:
 
 
 def test_a_payment_missing_in_the_ledger(evidence: Evidence) -> None:
-    gone = evidence.entries[5].payment
-    wrong = _wrong(replace(evidence, entries=[entry for entry in evidence.entries if entry.payment != gone]))
+    gone = evidence.entries[5].operation_id
+    wrong = _wrong(replace(evidence, entries=[entry for entry in evidence.entries if entry.operation_id != gone]))
     assert f"{gone} took effect 0 times" in wrong
     assert "are in the ledger" in wrong
 
 
 def test_a_payment_twice_in_the_ledger(evidence: Evidence) -> None:
-    assert f"{evidence.entries[3].payment} took effect 2 times" in _wrong(
+    assert f"{evidence.entries[3].operation_id} took effect 2 times" in _wrong(
         replace(evidence, entries=[*evidence.entries, evidence.entries[3]])
     )
 
 
 def test_a_payment_nobody_submitted(evidence: Evidence) -> None:
-    foreign = evidence.entries[0]._replace(payment="pay-9999")
+    foreign = evidence.entries[0]._replace(operation_id="pay-9999")
     assert "'pay-9999' is in the ledger but was never submitted" in _wrong(
         replace(evidence, entries=[*evidence.entries, foreign])
     )
@@ -220,7 +220,9 @@ def test_a_payment_nobody_submitted(evidence: Evidence) -> None:
 
 def test_cents_that_changed(evidence: Evidence) -> None:
     changed = evidence.entries[0]._replace(cents=evidence.entries[0].cents + 1)
-    assert f"{changed.payment} was submitted as" in _wrong(replace(evidence, entries=[changed, *evidence.entries[1:]]))
+    assert f"{changed.operation_id} was submitted as" in _wrong(
+        replace(evidence, entries=[changed, *evidence.entries[1:]])
+    )
 
 
 def test_a_lower_token_after_a_higher_one(evidence: Evidence) -> None:
