@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import gc
+import importlib
 import logging
 import os
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import hypothesis
@@ -57,20 +59,36 @@ def pytest_configure() -> None:
         del os.environ[name]
 
 
+def import_own_share(config: pytest.Config) -> None:
+    """Split the rewriting of assertions between xdist workers.
+
+    Each worker collects every module, in the same order, so without cached bytecode all of them would rewrite each one.
+    """
+    worker = getattr(config, "workerinput", None)
+    if worker is None or sys.dont_write_bytecode or config.args != config.getini("testpaths"):
+        return
+    paths = sorted(ROOT.glob("tests/**/test_*.py"))
+    for path in paths[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
+        with suppress(Exception, pytest.skip.Exception):  # Collection imports it again and reports the error.
+            importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_collection():
+def pytest_collection(session):
     """Keep the modules and thousands of test items out of the many full garbage collections that tests cause."""
     gc.disable()
     try:
+        import_own_share(session.config)
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # As in a node process.
         gc.enable()
 
 
 @pytest.fixture(autouse=True)
 def asyncio_complaints() -> Iterator[list[str]]:
-    """Fail a test after which asyncio complained (scenario S41). A test that means to provoke a
+    """Fail a test after which asyncio complained. A test that means to provoke a
     complaint takes this list and clears it."""
     yield _COMPLAINTS.lines
     found = _COMPLAINTS.lines[:]

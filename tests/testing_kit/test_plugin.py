@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 import textwrap
-from importlib.metadata import distributions
+from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
@@ -38,8 +38,9 @@ WORLD = """
 def run_pytest(folder: Path, text: str, *options: str) -> str:
     (folder / "test_notes.py").write_text(textwrap.dedent(WORLD) + textwrap.dedent(text))
     # By its name where the installed package is older than the plugin.
-    installed = {each.value for found in distributions() for each in found.entry_points if each.group == "pytest11"}
-    named = () if MODULE in installed else ("-p", MODULE)
+    installed = {each.value: each.name for each in entry_points(group="pytest11")}
+    named = [] if installed.pop(MODULE, None) else ["-p", MODULE]
+    named += [f"-pno:{name}" for name in installed.values()]  # Other plugins take seconds to import.
     run = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--strict-markers", *named, *options],
         cwd=folder,
