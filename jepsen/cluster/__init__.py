@@ -1,5 +1,5 @@
-"""The long proof over real processes: three nodes, three resources, and what their own records say afterwards.
+"""Fault testing with real processes: three nodes and three resources.
 
-Nothing here is simulated, so no run is like another; what is decided by the seed are the commands and the faults.
-The judgement is by the properties F1 to F9 of ``jepsen/invariants``, fed from what was recorded.
+The seed chooses commands and faults, but timing is real, so runs differ. The resource properties of
+``jepsen/invariants`` are checked on the records afterwards.
 """

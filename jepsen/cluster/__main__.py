@@ -42,7 +42,7 @@ def main() -> int:
 
 
 def conclude(outcome: Outcome, out: Callable[[str], None]) -> int:
-    """Say what was found; the exit status."""
+    """Print the result and return the exit status."""
     report, verdict = outcome.report, outcome.verdict
     for name, sentences in verdict.violations.items():
         for sentence in sentences:

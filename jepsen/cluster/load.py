@@ -1,4 +1,4 @@
-"""The clients of a run: commands at a rate, each submitted under its own id until its end is known."""
+"""Submits commands at a fixed rate, retrying each under its id until its outcome is known."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Load:
         """Commands that were submitted again, under the same id, because an answer had not come or was *retry*."""
         self.replayed = 0
         self.longest_gap_s = 0.0
-        """Between two answers, whatever they are about."""
+        """The longest gap between any two responses."""
         self.gaps_s: dict[str, float] = {}
         """The longest between two answers about one resource, by its name."""
         self._heard_of: dict[str, float] = {}
@@ -33,7 +33,7 @@ class Load:
         self._heard = 0.0
 
     async def run(self, commands: Sequence[Command], tell: Callable[[int], None] = lambda done: None) -> None:
-        """Until every command has an answer that is one."""
+        """Submit until every command has a definite result, for at most ``PASSES_MAX`` passes."""
         self._heard = time.monotonic()
         left = list(commands)
         for number in range(PASSES_MAX):
@@ -45,7 +45,7 @@ class Load:
                 return
 
     async def repeat(self, commands: Sequence[Command]) -> list[str]:
-        """Submit commands that are done once more. What was answered otherwise than before, a sentence each."""
+        """Resubmit finished commands. Returns a message for each result that is not an exact replay."""
         problems = []
         async for command, answer in self._client.submit_many(commands, window=self._window):
             before = self.answers.get(command.operation_id)
@@ -71,7 +71,7 @@ class Load:
             tell(len(self.answers))
 
     async def _paced(self, commands: Sequence[Command]) -> AsyncIterator[Command]:
-        """A command that is late, because nobody has taken any for a while, is not waited for any longer."""
+        """Yield commands at the configured rate, catching up by at most one second after a stall."""
         due = time.monotonic()
         for command in commands:
             due = max(due + 1 / self._rate, time.monotonic() - 1.0)

@@ -45,11 +45,11 @@ Status = dict[str, Any]
 
 POLL_S = 0.02
 QUESTION_TIMEOUT_S = 0.5
-"""How long one node may take to say how it stands; a stopped one never does."""
+"""The timeout of a status call, which a frozen node never answers."""
 GRACE_S = 10.0
 """How long a node may take to end after SIGTERM before it is killed at the end of everything."""
 _PORTS = range(20_000, 29_800)
-"""Below the ports that the operating system hands out by itself, so that no connection takes one."""
+"""Below the ephemeral range, so that outgoing connections cannot take them."""
 
 
 def node_command(prelude: str = "") -> tuple[str, ...]:
@@ -90,10 +90,9 @@ def _source() -> str:
 def free_peer_addresses(
     nodes: Sequence[str], randomness: random.Random | None = None, *, reserved: contextlib.ExitStack | None = None
 ) -> dict[str, str]:
-    """Loopback addresses by node id. Of each, the port and the client port that belongs to it are free.
+    """Loopback addresses by node id, whose peer and client ports are both free.
 
-    Until ``reserved`` closes they are this caller's: whoever else looks here for free ones, in whatever process, passes
-    them by, and only a server that is told to use them listens there.
+    Until ``reserved`` closes, other callers in any process skip these ports, but a server can still bind them.
     """
     candidates = (randomness or random.SystemRandom()).sample(_PORTS, len(_PORTS))
     found: dict[str, str] = {}
@@ -122,10 +121,7 @@ def _hold(held: contextlib.ExitStack, port: int) -> bool:
 
 
 async def until(look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
-    """Look again and again until ``look`` returns something true, and return it.
-
-    Raises CheckFailed naming ``what``: another process gives no event that could be awaited.
-    """
+    """Poll ``look`` until it returns a true value, and return that. Raises CheckFailed on timeout."""
     deadline = time.monotonic() + within_s
     while True:
         found = await look()
@@ -309,7 +305,7 @@ class LocalCluster:
         return await self._questions.call(method, parameters or {}, endpoint=self.endpoints[node])
 
     async def status(self, node: str) -> Status | None:
-        """What a node says of itself; None if it does not answer."""
+        """A node's status; None if it does not respond."""
         process = self.processes.get(node)
         if process is None or process.poll() is not None:
             return None
@@ -320,7 +316,7 @@ class LocalCluster:
         return found if found["pid"] == process.pid else None
 
     async def statuses(self) -> dict[str, Status]:
-        """What each node that answers says of itself."""
+        """The status of each node that responds."""
         found = await asyncio.gather(*(self.status(node) for node in self.nodes))
         return {node: status for node, status in zip(self.nodes, found, strict=True) if status is not None}
 
@@ -357,10 +353,10 @@ class LocalCluster:
         try:
             return await until(look, within_s=within_s, what=what)
         except CheckFailed as error:
-            raise CheckFailed(error.message, tried=self._how_they_stand()) from None
+            raise CheckFailed(error.message, tried=self._diagnostics()) from None
 
-    def _how_they_stand(self) -> list[str]:
-        """A line for each node, for whoever has to find out why nothing happens."""
+    def _diagnostics(self) -> list[str]:
+        """One diagnostic line per node."""
         lines = []
         for node in self.nodes:
             process = self.processes.get(node)
@@ -384,7 +380,7 @@ class LocalCluster:
 
 
 def read_log_lines(path: Path) -> list[dict[str, Any]]:
-    """A node's log: its JSON lines. What is none (a stack trace of the interpreter) becomes ``{"event": line}``."""
+    """Parse a node's JSON log. Other lines, such as a traceback, become ``{"event": line}``."""
     found: list[dict[str, Any]] = []
     for line in path.read_text(encoding="utf-8", errors="replace").splitlines():
         try:

@@ -30,8 +30,7 @@ ANSWERS_WITHIN_S = 30.0
 ELECTION_TIMEOUT_S = 0.5
 RECOVERS_WITHIN_S = 60.0
 FROZEN_MAX_S = 6.0
-"""A leader that was frozen in the middle of a SQLite transaction holds the lock of the file, and nobody can take that
-away: its successor is kept waiting there until it wakes or ends."""
+"""A leader frozen inside a SQLite transaction keeps the file's lock, which blocks its successor until it resumes."""
 
 
 @dataclass(slots=True)
@@ -40,7 +39,7 @@ class Faults:
     casualties: list[str] = field(default_factory=list)
     """Nodes that a fault ended or blocked, although it must not."""
     cut_short: int = 0
-    """Freezes that were ended because the successor had not got every resource for so long."""
+    """Freezes ended after ``FROZEN_MAX_S`` because the successor was still blocked."""
     recoveries_s: list[float] = field(default_factory=list)
     """From a kill, freeze or partition of the leader until one was active at every resource."""
 

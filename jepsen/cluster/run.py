@@ -52,7 +52,7 @@ class Outcome(NamedTuple):
 
 
 async def run(folder: Path, settings: Settings, out: Callable[[str], None] = print) -> Outcome:
-    """Everything in ``folder``, an empty one, which the user of the database server has to be able to enter."""
+    """Run in the empty ``folder``, which the database server's user must be able to enter."""
     began = time.monotonic()
     commands = list(make_commands(settings.seed, settings.commands))
     async with AsyncExitStack() as stack:

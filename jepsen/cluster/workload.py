@@ -1,4 +1,4 @@
-"""What is submitted, and where to: commands decided by a seed, for a file, a database and an API at once."""
+"""A seeded workload for SQLite, PostgreSQL and an HTTP API."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SHARES = (2, 2, 1)
 EFFECTS = ("credit", "slow")
 
 SLOW = 0.3
-"""Of the commands: so many that a leader is nearly always in the middle of an effect when something is done to it."""
+"""The share of slow commands: enough that a fault nearly always interrupts an effect."""
 
 LANES = 40
 """Of each resource. A quarter of the commands has none."""
@@ -73,8 +73,7 @@ query = "/operations/{{operation_id}}"
 
 
 def definitions(*, api: str, database: str) -> str:
-    """TOML for every node's file. The tables of the applications have no unique key: nothing but the outbox keeps a
-    command from standing in them twice. ``api`` and ``database`` are addresses."""
+    """TOML for every node, given the resources' URLs. The tables have no unique key, so duplicates would show."""
     return DEFINITIONS.format(api=api, database=database)
 
 

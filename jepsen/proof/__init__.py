@@ -1,9 +1,7 @@
-"""The long proof: seeds, each a life of a cluster under faults; what must hold in it; and mutants that must not live.
+"""Seeded fault testing of simulated clusters (``make prove``).
 
-    python -m fencepost.jepsen.proof prove --minutes 12 --workers 2 --out build/prove.json
-
-``plan`` derives from a seed what will be done to the cluster; ``life`` does it and looks; ``shrink`` makes
-a failing plan small; ``mutants`` shows that the looking finds faults. The world itself is ``jepsen.sim``.
+``plan`` and ``schedule`` derive the faults from a seed, ``life`` runs them and checks the invariants, ``shrink``
+minimizes a failing plan, and ``mutants`` shows that the checks catch bugs. The simulator is ``jepsen.sim``.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ def _parser() -> argparse.ArgumentParser:
     prove.add_argument("--minutes", type=float, help="ignored: the verdict depends on counts, not on time")
     prove.add_argument("--seeds", type=int, default=SEEDS_MIN)
     prove.add_argument("--hours", type=float, help="virtual hours the seeds must cover; default: 0.1 a seed")
-    prove.add_argument("--trials", type=int, default=TRIALS, help="hunts for each mutant; 0: none")
+    prove.add_argument("--trials", type=int, default=TRIALS, help="trials per mutant; 0: none")
     soak = actions.add_parser("soak", help="new seeds until the time is over or it is interrupted")
     soak.add_argument("--minutes", type=float, default=60.0, help="0: until it is interrupted")
     for action in (prove, soak):

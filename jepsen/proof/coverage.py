@@ -1,4 +1,4 @@
-"""What a set of runs has reached. One that has not met every fault and every beginning has proved less than it says."""
+"""Tracks which faults and starting states a set of runs has covered."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ class Coverage:
 
     seeds: int = 0
     faults: Counter[str] = field(default_factory=Counter)
-    """By kind: how often it has *happened*. One that found nothing to act upon is not counted."""
+    """Faults that took effect, by kind. A fault that found no target is not counted."""
     hard_states: Counter[str] = field(default_factory=Counter)
     zombie_seeds: int = 0
     """Runs in which a call of a superseded leader reached a resource after a newer leader's claim."""
     membership_partition_seeds: int = 0
-    """Runs in which a change of members was taken while some link between members was cut."""
+    """Runs in which a membership change was accepted during a partition."""
 
     def add(self, faults: Mapping[str, int], hard_state: str, *, zombie: bool, membership_partition: bool) -> None:
         """One run."""
@@ -42,7 +42,7 @@ class Coverage:
         return self.membership_partition_seeds / self.seeds if self.seeds else 0.0
 
     def missing(self, kinds: Iterable[str], hard_states: Iterable[str]) -> list[str]:
-        """What was to be reached and was not, a line each."""
+        """One message per coverage goal that was missed."""
         lines = [f"no seed had the fault {kind}" for kind in kinds if not self.faults[kind]]
         lines += [f"no seed began with {name}" for name in hard_states if not self.hard_states[name]]
         shares = (

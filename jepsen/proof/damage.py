@@ -1,4 +1,4 @@
-"""Bit rot on a simulated disk, where it can be told from a torn write."""
+"""Injects bit rot where recovery can distinguish it from a torn write."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ SECTOR_BYTES = 512
 
 
 def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:
-    """Flip bits of one byte of some file. False if there is no byte whose loss could be told."""
+    """Flip bits in one byte of a file. Returns False if no byte is suitable."""
     files = [(path, size) for path in disk.files() if (size := _rottable_bytes(disk, path)) > 0]
     if not files:
         return False
-    # The log's files more often than the others, which are more.
+    # Favor log segments, which the other files outnumber.
     files += 5 * [(path, size) for path, size in files if path.suffix == ".log"]
     path, size = files[place % len(files)]
-    # Zeros are space between records and behind them, which few would miss.
+    # Skip zeros, which are mostly padding.
     content = disk.read(path)
     places = [at for at in range(size) if content[at]]
     if not places:
@@ -29,7 +29,7 @@ def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:
 
 
 def _rottable_bytes(disk: SimDisk, path: Path) -> int:
-    """How much of a file from its beginning may rot: of the last segment of the log all but its last record."""
+    """The length of the prefix that may be damaged, which excludes the log's last record."""
     content = disk.read(path)
     if path.name == "lock":
         return 0
@@ -42,8 +42,8 @@ def _rottable_bytes(disk: SimDisk, path: Path) -> int:
     return last
 
 
-def make_sound(disk: SimDisk) -> None:
-    """Take back everything that was to go wrong with it. What is on it stays as it is."""
+def clear_faults(disk: SimDisk) -> None:
+    """Cancel all pending disk faults without changing the contents."""
     disk.capacity_bytes = disk.write_bytes_max = NO_LIMIT
     disk.broken.clear()
     disk.never_mind_the_end()

@@ -1,4 +1,4 @@
-"""One run of a plan: a beginning, faults, healing, everything alive again within a bound, quiet load, a last look."""
+"""One run of a plan: start, faults, healing, a liveness check, light load and the final scan."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ from .stage import Stage
 from .surroundings import world_of
 
 QUIET_THINK_NS = 25 * SECOND
-"""Between two things that a client wants, on average, once the faults are over."""
+"""Mean time between a client's requests after healing."""
 
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
 
 
 class Result(NamedTuple):
-    """What came of a run."""
+    """The result of a run."""
 
     seed: int
     nodes: int
     failure: Failure | None
     virtual_ns: int
     processor_s: float
-    """Of one core, for the run alone: what else the machine does is none of its business."""
+    """CPU time, which does not depend on the machine's load."""
     events: int
     digest: str
-    """Of everything that happened: two runs with one digest were the same run."""
+    """A hash of all events. Equal digests mean identical runs."""
     faults: Counter[str]
     hard_state: str
     zombie: bool
@@ -48,11 +48,11 @@ class Result(NamedTuple):
     histories: int
     operations: int
     alive_ns: int
-    """From healing until everything was alive."""
+    """Time from healing to full recovery."""
 
 
 class Life:
-    """``run`` may be called once. ``story`` is then what happened last, event by event."""
+    """A single run. Call ``run`` only once."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
@@ -76,7 +76,7 @@ class Life:
         self.operations = 0
 
     def run(self) -> Result:
-        """Does not raise for what a run can find; only for a bug in the proof itself."""
+        """Returns violations in the result. Raises only for a bug in the harness."""
         began = time.process_time()
         failure = self._failure
         with self.world:
@@ -103,12 +103,12 @@ class Life:
             stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
         self.liveness.stay_alive(plan.quiet_ns)
-        self._look_last()
+        self._final_scan()
         if stage.contenders.restore_after_ns:
             stage.contenders.restore()
 
     def _do(self, kind: str, parameters: dict[str, int | float | str]) -> None:
-        """One fault of the plan, now."""
+        """Inject one fault."""
         stage = self.stage
         if stage.over:
             return
@@ -116,7 +116,7 @@ class Life:
         if KINDS[kind].inject(stage, parameters):
             stage.happened[kind] += 1
 
-    def _look_last(self) -> None:
+    def _final_scan(self) -> None:
         """The final scan, which judges every history as well."""
         final_scan(self.world)
         jobs = self.stage.properties.jobs
@@ -146,7 +146,7 @@ class Life:
 
 
 def failure_of(error: BaseException, at_ns: int) -> Failure:
-    """What an exception that ended a run says about it."""
+    """Classify the exception that ended a run."""
     causes = [error]
     while causes[-1].__cause__ is not None:
         causes.append(causes[-1].__cause__)

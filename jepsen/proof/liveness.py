@@ -1,7 +1,7 @@
-"""After healing everything must work again, within a bound; and from then on, with nothing wrong, nothing may change.
+"""Checks that a healed cluster recovers within a bound and then stays stable.
 
-Alive is a cluster with a leader that is active, in which every command that waits ends, a fresh command
-is done, every member has the whole log, and no configuration is joint.
+A cluster has recovered when its leader is active, pending commands have finished, a new command succeeds, every member
+has the whole log and the configuration is not joint.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .stage import Stage
 
 LEADER_WITHIN_NS = 40 * SECOND
-"""A claim that failed is tried again after two seconds, a slow call answered after five, an orderly end takes three."""
+"""Allows for claim retries (2 s), slow calls (5 s) and graceful shutdowns (3 s)."""
 ALIVE_WITHIN_NS = 120 * SECOND
 LOOK_EVERY_NS = 100 * MILLISECOND
 
@@ -30,15 +30,15 @@ class Liveness:
     def __init__(self, world: World, stage: Stage, load: Load) -> None:
         self._nodes = len(world.names)
         self.alive_ns = 0
-        """From healing until everything was alive."""
+        """Time from healing to full recovery."""
         self._world = world
         self._stage = stage
         self._load = load
 
-    # -- coming alive -------------------------------------------------------------------------------
+    # -- recovery -----------------------------------------------------------------------------------
 
     def come_alive(self) -> None:
-        """Raises :class:`Violation` if it does not within the bounds."""
+        """Run until the cluster has recovered. Raises :class:`Violation` on timeout."""
         world = self._world
         began_ns = world.now_ns
         self._until(self._no_leader, LEADER_WITHIN_NS)
@@ -73,7 +73,7 @@ class Liveness:
         return ""
 
     def _not_yet(self) -> str:
-        """What is not as it is in a cluster that is alive; empty if nothing is."""
+        """Why the cluster has not recovered yet; empty if it has."""
         self._stage.operator.repair()
         why = self._no_leader()
         if why:
@@ -82,9 +82,9 @@ class Liveness:
         assert leader is not None
         wanted = [client.job for client in (*self._load.clients, *self._stage.others) if client.job is not None]
         if wanted or not self._load.at_rest:
-            return f"a client still wants something: {wanted}"
+            return f"client requests are still pending: {wanted}"
         if self._stage.operator.busy:
-            return "a change of members is under way"
+            return "a membership change is in progress"
         configuration = leader.raft.committed_configuration()
         if configuration.is_joint or configuration != leader.raft.configuration:
             return f"the configuration {configuration} is not left"
@@ -95,13 +95,13 @@ class Liveness:
         for name in leader.raft.configuration.members:
             node = self._world.hosts[name].node
             if node is None:
-                return f"{name} is a member and does not run"
+                return f"{name} is a member but is not running"
             if node.applier.last_applied < last or node.raft.log.last_index != last:
                 return f"{name} has applied {node.applier.last_applied} of {last}"
         return ""
 
     def _open_commands(self, leader: SimNode) -> str:
-        """Commands that should have ended: all but those in doubt, and what stands behind them in a lane."""
+        """Describe an unfinished command, ignoring those in doubt or in a blocked lane."""
         for resource, pending in leader.machine.pending.items():
             policy = self._world.resources[resource].spec.dispatch if resource in self._world.resources else None
             blocks = policy is not None and policy.on_dead is OnDead.BLOCK
@@ -114,10 +114,10 @@ class Liveness:
                     return f"{operation.operation_id} of {resource} is {operation.state.value}"
         return ""
 
-    # -- staying alive ------------------------------------------------------------------------------
+    # -- stability ----------------------------------------------------------------------------------
 
     def stay_alive(self, duration_ns: int) -> None:
-        """Nothing is wrong, so nobody may lose an office. Ends with everything at rest."""
+        """Without faults the leader must not change. Returns once the cluster is idle."""
         world = self._world
         leader = world.leader()
         assert leader is not None

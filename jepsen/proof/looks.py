@@ -1,4 +1,4 @@
-"""What must hold beside the invariants, and can only be seen by who knows what is being done to the cluster."""
+"""Checks that depend on knowing which faults were injected."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ class Looks(Observer):
         self._held: dict[str, LogImage] = {}
 
     def on_answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
-        """Who waits for the end of a command is told when it has ended, and not before."""
+        """A client that waits for completion gets DONE only once the command has finished."""
         job = invocation.job
         if job.kind is not Kind.SUBMIT or job.wait != Wait.DONE or not isinstance(answer, Answer):
             return
         if answer.status == AnswerStatus.DONE and answer.state not in _ENDS:
-            raise PropertyViolated("done is done", f"{job.name} is called done, and is {answer.state}")
+            raise PropertyViolated("done is done", f"{job.name} was reported as done but is {answer.state}")
 
     def damaged(self, name: str, held: LogImage) -> None:
-        """The disk of a node that does not run has been damaged; until then it held this durably."""
+        """Record what a stopped node's disk held durably before it was damaged."""
         self._held[name] = held
 
     def node_started(self, node: SimNode) -> None:
-        """What is damaged is not taken for shorter: a node starts on all that was durable, or not at all (S10)."""
+        """Corruption must not shorten the log: a node recovers all durable data or refuses to start."""
         held = self._held.pop(node.name, None)
         log = node.raft.log
         if held is not None and (
@@ -53,20 +53,18 @@ class Looks(Observer):
             )
 
     def node_ended(self, node: SimNode, why: str) -> None:
-        """Who has lost nothing is never told that it has lost what it acknowledged. Nothing that is done here makes
-        a node lose any of that but putting its directory back to an old copy (S21)."""
+        """A node is stopped for losing acknowledged entries only if its directory was restored from an old copy."""
         if AcknowledgedLost.code in why and node.name not in self._stage.put_back:
             raise PropertyViolated("nothing lost", f"{node.name}, whose directory was not put back: {why}")
 
     def strangers(self) -> None:
-        """Called every now and then: an empty disk is not let in by whoever has met the one before it (S21), and
-        who was never heard of has no vote (S28)."""
+        """Periodic check: peers reject a node whose disk was wiped, and a node that never ran is not a voter."""
         world = self._stage.world
         for name in self._stage.operator.absent:
             voters = {node.name: node.raft.configuration.voters for node in world.up()}
             made = [other for other, voting in voters.items() if name in voting]
             if made:
-                raise PropertyViolated("absent voters", f"{name} is a voter on {made}, and nobody has ever heard of it")
+                raise PropertyViolated("absent voters", f"{name} is a voter on {made} but never ran")
         for name, known_by in self._stage.wiped.items():
             node = world.hosts[name].node
             if node is None:

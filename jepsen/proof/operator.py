@@ -74,7 +74,7 @@ class Operator:
         self._stage = stage
         self.procedures: list[Procedure] = []
         self.absent: dict[str, None] = {}
-        """Nodes that were made members and are not there."""
+        """Members that were added but never started."""
         self._repaired: dict[str, None] = {}
 
     def add(self, *, absent: bool = False) -> bool:

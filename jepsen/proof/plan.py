@@ -1,7 +1,6 @@
-"""The plan of a run, as data: what will be done to the cluster and when. Made from the seed before the run.
+"""The faults of a run and their times, as data derived from the seed.
 
-A plan can be cut down without touching the rest: faults are a list, and each says all it needs. They name
-nodes by number or by role, not by name, so the same plan fits a smaller cluster.
+Faults are self-contained and select nodes by number or role, so a plan still works with fewer faults or nodes.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ Parameters = Mapping[str, int | float | str]
 
 
 class Fault(NamedTuple):
-    """One thing that is done to the cluster."""
+    """One fault to inject."""
 
     at_ns: int
     """Since the run began."""
@@ -26,25 +25,25 @@ class Fault(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """Everything about a run that is not chance within it."""
+    """The parameters of a run."""
 
     seed: int
     nodes: int
     clients: int
     hard_state: str
-    """What the disks hold when it begins; empty: nothing, the cluster boots."""
+    """The name of the initial disk state; empty for a new cluster."""
     settings: Parameters
-    """Options of the nodes and of what surrounds them that differ from the usual ones."""
+    """Node and environment options that differ from the defaults."""
     safety_ns: int
     """The phase with faults."""
     quiet_ns: int
-    """What follows after everything was healed and found alive: load, and nothing else."""
+    """The duration of the fault-free phase after recovery."""
     faults: tuple[Fault, ...]
     kept: tuple[int, ...] | None = None
-    """Of a plan that was cut down: the numbers of its faults in the plan of the seed."""
+    """For a shrunk plan: the indexes of its faults in the original plan."""
 
     def keeping(self, places: Iterable[int]) -> Plan:
-        """The same with only the faults at these places of ``faults``."""
+        """A copy with only the faults at these indexes."""
         chosen = sorted(set(places))
         numbers = range(len(self.faults)) if self.kept is None else self.kept
         return self._replace(
@@ -60,7 +59,7 @@ def to_json(plan: Plan) -> str:
 
 
 def from_json(text: str) -> Plan:
-    """Raises ValueError if it is no plan."""
+    """Raises ValueError if the text is not a plan."""
     try:
         body: dict[str, Any] = json.loads(text)
         faults = tuple(

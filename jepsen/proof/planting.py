@@ -12,18 +12,18 @@ from typing import Any
 
 
 class NotPlanted(AssertionError):
-    """The line is not exactly one place of the function: whoever names it has not kept up with the code."""
+    """The fault cannot be planted, usually because the code has changed."""
 
 
 @contextmanager
 def planted(function: Callable[..., Any], line: str, fault: str) -> Iterator[None]:
     """Replace ``line`` of ``function`` by ``fault`` while the block runs.
 
-    The code object is exchanged, not the name: who imported the function by name gets the fault too.
-    Of a property name its ``fget``, of a class method its ``__func__``. Raises :class:`NotPlanted`.
+    Swaps the code object, so existing references see the fault too. Pass ``fget`` for a property and ``__func__`` for a
+    class method. Raises :class:`NotPlanted`.
     """
     if not isinstance(function, FunctionType):
-        raise NotPlanted(f"{function!r} is no function")
+        raise NotPlanted(f"{function!r} is not a function")
     made = _made(function, line, fault)
     original: CodeType = function.__code__
     function.__code__ = made.__code__
@@ -42,7 +42,7 @@ def _made(function: FunctionType, line: str, fault: str) -> FunctionType:
     exec(compile(text, f"planted in {function.__name__}", "exec"), scope)  # Its own source with one line changed.
     made = scope[function.__name__]
     made = getattr(made, "fget", None) or getattr(made, "__func__", None) or made
-    # A context manager or a cached function stands in front of the one that was written.
+    # Look through decorators such as contextmanager and cache.
     made = inspect.unwrap(made)
     if not isinstance(made, FunctionType):
         raise NotPlanted(f"{function.__qualname__} is decorated in a way that hides its code")

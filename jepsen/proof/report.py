@@ -1,4 +1,4 @@
-"""What a run of the proof has found: counted, printed, and written as JSON."""
+"""Aggregates the results of a proof, as text and JSON."""
 
 from __future__ import annotations
 
@@ -71,15 +71,15 @@ class Report:
     def virtual_hours(self) -> float:
         return self.virtual_ns / (3600 * SECOND)
 
-    # -- judging ------------------------------------------------------------------------------------
+    # -- verdict ------------------------------------------------------------------------------------
 
     def caught(self, name: str) -> bool:
-        """At least half of the hunts for it were successful, and there was one."""
+        """Whether at least one trial, and at least half of them, caught the mutant."""
         trials = self.trials.get(name, [])
         return bool(trials) and 2 * sum(trial.caught for trial in trials) >= len(trials)
 
     def problems(self, *, seeds_min: int, hours_min: float, mutants: Iterable[str]) -> list[str]:
-        """Why this is no proof; empty if it is one."""
+        """Why the proof failed; empty if it passed."""
         lines = [f"seed {each['seed']} violated {each['about']}" for each in self.violations]
         if self.coverage.seeds < seeds_min:
             lines.append(f"{self.coverage.seeds} seeds were run, {seeds_min} are required")
@@ -89,7 +89,7 @@ class Report:
         lines += [f"the mutant was not caught: {name}" for name in mutants if not self.caught(name)]
         return lines
 
-    # -- telling ------------------------------------------------------------------------------------
+    # -- output -------------------------------------------------------------------------------------
 
     def as_json(self) -> dict[str, Any]:
         mutants = {
@@ -122,7 +122,7 @@ class Report:
         path.write_text(json.dumps(self.as_json(), indent=1) + "\n", encoding="utf-8")
 
     def lines(self) -> list[str]:
-        """For people."""
+        """The report as text."""
         body = self.as_json()
         found = [
             f"seeds           {body['seeds']:,}, {body['virtual_hours']:,} hours simulated, {body['events']:,} events",

@@ -166,7 +166,7 @@ class Prover:
             if trial == 0 or mutant.sees is None:
                 yield Task(first_seed, SHORT, name)
 
-    # -- what comes back ----------------------------------------------------------------------------
+    # -- results ------------------------------------------------------------------------------------
 
     def _take(self, done: Result | Trial) -> None:
         if isinstance(done, Trial):

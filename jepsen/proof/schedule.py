@@ -1,7 +1,7 @@
-"""From a seed to its plan: how many nodes, from what beginning, which kinds of fault, what of them and when.
+"""Derives a plan from a seed: cluster size, starting state and faults.
 
-A run has a few kinds of fault and not all of them: with everything at once each fault ends before it has
-shown what it can do, because the next one has already come.
+Each run uses only a few kinds of fault. With all kinds at once, each would interrupt the others before they had an
+effect.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class Scale(NamedTuple):
     """How long runs are."""
 
     safety_ns: int = 16 * SECOND
-    """On average; evenly from half of it to one and a half."""
+    """The mean; durations are uniform between 0.5 and 1.5 times this."""
     quiet_heartbeats: int = 1000
-    """On average, as ``safety_ns``. Counted in heartbeats, for these are most of what happens then."""
+    """The mean length of the fault-free phase, in heartbeats because they dominate its cost."""
     pace_ns: int = 1100 * MILLISECOND
     """Between two faults, on average."""
 
@@ -43,7 +43,7 @@ class Focus(NamedTuple):
 NO_FOCUS = Focus(nodes=0)
 USUAL = Scale()
 SHORT = Scale(quiet_heartbeats=12)
-"""For mutants: what shows itself at all does so while faults last or when the cluster must heal."""
+"""For mutants, which show up during faults or recovery if at all."""
 
 OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
 """The share of runs that have these kinds, however many kinds there are."""
@@ -114,7 +114,7 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
 
 
 def _subset(random: Random) -> list[str]:
-    """Three to eight kinds, heavier ones more often; what many runs must have, in as many as that takes."""
+    """Choose three to eight kinds by weight, including those in ``OFTEN`` with their probability."""
     names = [name for name in KINDS if name not in HOLDER_KINDS]
     wanted = random.randint(3, 8)
     chosen = [name for name, share in OFTEN.items() if random.random() < share]

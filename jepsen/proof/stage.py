@@ -1,4 +1,4 @@
-"""What faults act upon: a world, whom they mean in it, and how what they did is undone."""
+"""Operations that faults use to select targets, disrupt a world and heal it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..invariants import DiskFate, all_properties
 from ..sim.clients import Client
 from ..sim.disk import SimDisk
 from .contenders import Contenders
-from .damage import make_sound, rot_somewhere
+from .damage import clear_faults, rot_somewhere
 from .looks import Looks
 from .operator import Operator
 from .tally import Tally
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 Links = list[tuple[str, str]]
 SUPERVISOR_EVERY_NS = 700 * MILLISECOND
 REFUSALS_MAX = 3
-"""A node that refuses to start so often is left to an operator."""
+"""After this many failed starts a node is left to the operator."""
 UNDER_WAY_WITHIN_NS = 5 * SECOND
 
 
@@ -38,7 +38,7 @@ def between(one: list[str], other: list[str]) -> Links:
 
 
 class Stage:
-    """``happened`` counts faults by kind. Everything here is done now, unless a delay says when."""
+    """``happened`` counts faults by kind. Actions are immediate unless they take a delay."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -47,9 +47,9 @@ class Stage:
         self.contenders = Contenders(world, self.happened)
         self.looks = Looks(self)
         self.over = False
-        """The phase with faults has ended; what faults planned for later is not done any more."""
+        """True after the fault phase, which cancels delayed actions."""
         self.damaged: dict[str, None] = {}
-        """Nodes whose disks were damaged for good: never so many that a quorum rests on them."""
+        """Nodes with permanently damaged disks. The others always form a quorum."""
         self.properties = all_properties(world)
         self.tally = Tally(self.properties.ledger)
         self.properties.add(self.tally)
@@ -57,10 +57,10 @@ class Stage:
         self.others: list[Client] = []
         """Clients beside those of the load, each with one job."""
         self.put_back: dict[str, None] = {}
-        """Nodes whose directories were put back to an old copy. The leader to which they had acknowledged more finds
-        that out and stops them, again and again, so an operator has to replace them."""
+        """Nodes restored from an old copy. The leader detects the lost entries and stops them on every start, so the
+        operator must replace them."""
         self.wiped: dict[str, tuple[str, ...]] = {}
-        """Of these, the ones whose directories are gone, and who had met them before."""
+        """Nodes whose directories were wiped, with the peers that knew them."""
         self._base = world.network.settings
         self._weathers: dict[object, dict[str, Any]] = {}
         self._held: dict[str, None] = {}
@@ -68,10 +68,10 @@ class Stage:
         self._refusals: Counter[str] = Counter()
         self._supervising = False
 
-    # -- whom a fault means -------------------------------------------------------------------------
+    # -- targets ------------------------------------------------------------------------------------
 
     def target(self, role: str, pick: int) -> str | None:
-        """The node that ``role`` and ``pick`` mean now, among those that run; None if there is none."""
+        """The running node that ``role`` and ``pick`` select, if any."""
         leader = self.world.leader()
         if role == "leader" and leader is not None:
             return leader.name
@@ -81,7 +81,7 @@ class Stage:
         return names[pick % len(names)] if names else None
 
     def members(self) -> tuple[str, ...]:
-        """Of the newest configuration that the leader has, or whoever runs."""
+        """The members according to the leader, or else to the most up-to-date running node."""
         leader = self.world.leader()
         nodes = [leader] if leader is not None else self.world.up()
         newest = max(nodes, key=lambda node: (node.raft.current_term, node.raft.commit_index), default=None)
@@ -99,8 +99,8 @@ class Stage:
         return names[:size], names[size:]
 
     def old_and_new(self) -> tuple[list[str], list[str]]:
-        """A majority of the oldest voters, and everybody else: in a joint configuration, two parts of which each may
-        take itself for enough."""
+        """A majority of the old voters, and the rest. In a joint configuration each could mistake itself for a
+        quorum."""
         leader = self.world.leader()
         configuration = leader.raft.configuration if leader is not None else self.world.configuration()
         old = configuration.outgoing or configuration.voters
@@ -113,10 +113,10 @@ class Stage:
         resources = list(self.world.resources.values())
         return resources[which % len(resources)]
 
-    # -- when ---------------------------------------------------------------------------------------
+    # -- timing -------------------------------------------------------------------------------------
 
     def later(self, delay_ns: int, action: Callable[..., object], *arguments: Any) -> None:
-        """Unless the faults are over by then."""
+        """Schedule an action, which is skipped if the fault phase has ended."""
         self.world.later(delay_ns, self._unless_over, action, arguments)
 
     def _unless_over(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
@@ -126,8 +126,8 @@ class Stage:
     def when_effect_under_way(
         self, kind: str, act: Callable[[str], object], *, within_ns: int = UNDER_WAY_WITHIN_NS
     ) -> bool:
-        """Do it to the leader while an effect of its is under way. Counted as ``kind`` when that comes to be,
-        so it never counts as having happened now."""
+        """Call ``act`` on the leader when it next has an effect in flight. The fault is counted then, so this always
+        returns False."""
         leader = self.world.leader()
         if leader is None:
             return False
@@ -141,7 +141,7 @@ class Stage:
         return False
 
     def at_elections(self, for_ns: int, act: Callable[[], object]) -> None:
-        """Do it after every election within that time, as soon as the new leader has done with being elected."""
+        """Call ``act`` right after each election in the next ``for_ns``."""
         end_ns = self.world.now_ns + for_ns
 
         def look(node: SimNode, change: RoleChange) -> None:
@@ -151,17 +151,17 @@ class Stage:
         self.world.hooks.on_role.append(look)
 
     def at_joint(self, delay_ns: int, act: Callable[..., object], *arguments: Any) -> None:
-        """Do it so long after a leader has next taken a joint configuration into its log."""
+        """Call ``act`` ``delay_ns`` after a leader next appends a joint configuration."""
         self.tally.at_joint.append(partial(self.later, delay_ns, act, *arguments))
 
     def read_at(self, name: str) -> None:
-        """A client of its own reads something linearizably, and asks this node first."""
+        """Start a linearizable read from a new client, which tries this node first."""
         number = len(self.others)
         if self.world.hosts[name].node is not None:
             self.other_client().read(f"{'rl'[number % 2]}{number // 2 % 2}", at=name)
 
     def submit_at(self, name: str, resource: str, lane: str, operation_id: str = "") -> None:
-        """A client of its own has a command executed, asks this node first, and waits for the commit."""
+        """Submit a command from a new client, which tries this node first and waits for the commit."""
         if self.world.hosts[name].node is not None:
             self.other_client().submit(
                 operation_id or self.new_id(), resource=resource, lane=lane, wait=Wait.COMMITTED, at=name
@@ -248,12 +248,12 @@ class Stage:
             node.process.loop.slow_down(0)
 
     def supervise(self) -> None:
-        """Begin to start again, every now and then, whatever has ended by itself."""
+        """Start periodically restarting nodes that have exited."""
         if not self._supervising:
             self._supervising = True
-            self._look_after()
+            self._restart_stopped()
 
-    def _look_after(self) -> None:
+    def _restart_stopped(self) -> None:
         if not self._supervising:
             return
         self.looks.strangers()
@@ -262,17 +262,17 @@ class Stage:
                 if host.refused is not None and host.name in self.damaged:
                     self._refusals[host.name] += 1
                 self.world.start(host.name)
-        self.world.later(SUPERVISOR_EVERY_NS, self._look_after)
+        self.world.later(SUPERVISOR_EVERY_NS, self._restart_stopped)
 
     def given_up(self, name: str) -> bool:
-        """It has a damaged disk and has refused to start on it again and again."""
+        """Whether the node has repeatedly refused to start on its damaged disk."""
         return self._refusals[name] >= REFUSALS_MAX
 
     def is_off(self, name: str) -> bool:
         return name in self.operator.absent or self.given_up(name)
 
     def retire(self) -> None:
-        """Switch off the machines that are no members any more, and start nothing again by itself from now on."""
+        """Stop supervising, and kill the nodes that are no longer members."""
         self._supervising = False
         members = self.members()
         for node in self.world.up():
@@ -282,8 +282,7 @@ class Stage:
     # -- disks --------------------------------------------------------------------------------------
 
     def may_damage(self, name: str) -> bool:
-        """Whether the others could do without this disk for good, those damaged before included, in whatever
-        configuration anybody has."""
+        """Whether every node's configuration keeps a quorum of intact disks if this one is damaged too."""
         if name in self.damaged or self.operator.busy:
             return False
         configurations = [node.raft.configuration for node in self.world.up()]
@@ -292,8 +291,7 @@ class Stage:
         return all(len(damaged.intersection(part)) <= (len(part) - 1) // 2 for part in parts)
 
     def rot(self, name: str, place: int, mask: int) -> bool:
-        """Damage a byte that was synced, anywhere but in the last record of the log: that one cannot be told
-        from a torn write (formats: Log files)."""
+        """Damage a synced byte outside the log's last record, where it would look like a torn write."""
         done = rot_somewhere(self.world.hosts[name].disk, place, mask)
         if done:
             if name in self.properties.ledger.nodes:
@@ -303,7 +301,7 @@ class Stage:
         return done
 
     def all_have_met(self, name: str) -> bool:
-        """Whether every other node knows the instance of this one, and so would not take an empty disk for it."""
+        """Whether all other members know this node's instance id, and so would reject a wiped disk."""
         nodes = {node.name: node for node in self.world.up()}
         return all(
             other in nodes and name in nodes[other].directory.known_instances()
@@ -318,7 +316,7 @@ class Stage:
         self.wiped[name] = tuple(other for other in self.members() if other != name)
 
     def is_lost(self, name: str) -> bool:
-        """Only taking it out of the cluster helps: its disk is empty or an old one, or refused, or there is none."""
+        """Whether the node must be removed, because it is wiped, rolled back, corrupt or absent."""
         gone = (self.wiped, self.put_back, self.operator.absent)
         return any(name in names for names in gone) or self.given_up(name)
 
@@ -334,8 +332,7 @@ class Stage:
         self.later(down_ns, self.start, name)
 
     def rests_on_others(self, name: str) -> bool:
-        """Whether nothing that this node has said is needed: all others run, follow one leader in its term, and
-        hold durably whatever any node has in its log."""
+        """Whether this node's disk is redundant: all others follow one leader and hold every entry durably."""
         leader = self.world.leader()
         others = [other for other in self.members() if other != name]
         nodes = [self.world.hosts[other].node for other in others]
@@ -359,7 +356,7 @@ class Stage:
         world.note("healed")
         self.over = True
         self.contenders.heal()
-        # Where nothing is wrong, no message takes so long that its leader is missed.
+        # A healthy network never delays a message long enough to cause an election.
         world.network.set(self._base._replace(tail_max_ns=world.options.heartbeat_interval))
         world.network.heal()
         for name in list(world.clients_cut):
@@ -371,7 +368,7 @@ class Stage:
             resource.lost_answers = 0
             resource.unreached.clear()
         for host in world.hosts.values():
-            make_sound(host.disk)
+            clear_faults(host.disk)
             host.sync_extra_ns = 0
             host.set_rate(0)
             world.syncs_go_on(host.name)

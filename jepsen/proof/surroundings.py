@@ -30,7 +30,7 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
         drawn = int.from_bytes(hashlib.blake2b(attempt.operation_id.encode(), digest_size=4).digest()) / (1 << 32)
         if drawn < share * PERMANENT_SHARE:
             raise Permanent("400")
-        # Some fail more often than they are tried.
+        # Some exhaust their attempts.
         if drawn < share and attempt.number <= (1, 2, 3, 1000)[int(drawn * 1_000_000) % 4]:
             raise Retryable("503")
         return b'{"rows":1}'

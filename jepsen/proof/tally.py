@@ -1,4 +1,4 @@
-"""What a run has reached, counted while it runs: faults that happened, zombies, changes under a partition."""
+"""Counts coverage during a run: observed events, zombie calls and membership changes under a partition."""
 
 from __future__ import annotations
 
@@ -23,13 +23,12 @@ OBSERVED = (
     "observed.read-back",
     "observed.stale-holder",
 )
-"""Not done to the cluster but brought about: snapshots taken, logs compacted, snapshots installed, joint
-configurations entered, entries read back from a disk and sent to a follower, a former holder's write refused. They
-are counted with the faults, and a run set has to have had them as well."""
+"""Events that faults cause indirectly. Coverage counts and requires them like faults. A read-back is an entry read from
+disk for a follower; a stale holder is a former holder whose write was refused."""
 
 
 class Tally(Property):
-    """It judges nothing; it looks on where properties look."""
+    """Uses the property hooks for counting, and checks nothing."""
 
     name = "tally"
 
@@ -39,7 +38,7 @@ class Tally(Property):
         self.zombie = False
         self.membership_partition = False
         self.at_joint: list[Callable[[], object]] = []
-        """What is to be done as soon as a leader has a joint configuration in its log."""
+        """Callbacks for when a leader next appends a joint configuration."""
         self._claimed: dict[str, FencingToken] = {}
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:

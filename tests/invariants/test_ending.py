@@ -115,8 +115,8 @@ def let_a_lower_token_in(it: Scene) -> None:
         (forget_a_sync, "disks: the disk of n./1 is said to hold HardState.*term=0"),
         (forget_an_entry, "disks: the disk of n./1 is said to hold .* a power cut would leave"),
         (read_the_past, "history: the verdict on 3 operations is illegal"),
-        (deny_what_is_in_the_log, "history: refused for certain, and in the log"),
-        (do_it_twice, "history: proposals that stand in the log more than once.*first write"),
+        (deny_what_is_in_the_log, "history: definitely rejected but in the log"),
+        (do_it_twice, "history: proposals committed more than once.*first write"),
         (forget_who_asked, "history: no client requested Entry.*write"),
         (let_a_lower_token_in, "history: resource ledger: .*"),
     ],
@@ -145,7 +145,7 @@ def test_properties_have_to_be_there_from_the_beginning() -> None:
             properties_of(world)
         world.start_all()
         world.elect()
-        with pytest.raises(AssertionError, match="from its beginning on"):
+        with pytest.raises(AssertionError, match="before any node starts"):
             all_properties(world)
 
 

@@ -146,7 +146,7 @@ def test_committed_by_quorum_is_judged_by_the_disks_of_the_configuration_in_forc
         with it.breaks(CommittedByQuorum, rf"with durable copies on \['{it.leader.name}'\] only.* voters n1, n2, n3"):
             own.first_committed(it.leader, [entry], it.before())
         it.follower.disk.entries.append(entry._replace(term=8))
-        with it.breaks(CommittedByQuorum, "is no majority"):
+        with it.breaks(CommittedByQuorum, "is not a majority"):
             own.first_committed(it.leader, [entry], it.before())
         it.follower.disk.entries[-1] = entry
         own.first_committed(it.leader, [entry], it.before())
@@ -302,7 +302,7 @@ def test_monotone_over_a_restart(what: str, says: str) -> None:
                 node.disk.commit_index = 0
             case "too much":
                 node.disk.entries += [second, second._replace(index=second.index + 1)]
-        with it.breaks(Monotone, f"{node} started.*{says}"):
+        with it.breaks(Monotone, f"{node} (started|did not recover).*{says}"):
             own.started(node)
 
 

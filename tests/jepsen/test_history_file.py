@@ -209,8 +209,8 @@ def test_a_field_that_is_wrong(fields: dict[str, Any], says: str) -> None:
     [
         ([APPLY, row(process=1)], "h.jsonl:2: 'read' and 'apply' do not belong to one kind of object"),
         ([APPEND, row(op="cas", from_=1, to=1, out=True)], "h.jsonl:2: 'cas' and 'append' do not belong to one"),
-        ([APPEND, row(out="a"), row(out=["a"], process=2)], "h.jsonl:3: `out` is not a string, as the other operations require"),
-        ([SAPPEND, row(op="write", value=["a"])], "h.jsonl:2: `value` is not a string, as the other operations require"),
+        ([APPEND, row(out="a"), row(out=["a"], process=2)], "h.jsonl:3: `out` is not a string"),
+        ([SAPPEND, row(op="write", value=["a"])], "h.jsonl:2: `value` is not a string"),
         ([APPEND, row(out=3)], "h.jsonl:2: `out` is not a list, as the other operations require"),
         (
             [APPLY, {**APPLY, "process": 1, "token": {"incarnation": "1", "term": "1"}}],

@@ -49,7 +49,7 @@ def test_a_hunt_ends_with_the_seed_that_catches_it() -> None:
 def test_planting_needs_exactly_one_place_of_a_function() -> None:
     with pytest.raises(NotPlanted, match="0 times"), planted(quorum.majority_value, "no such line", ""):
         pass
-    with pytest.raises(NotPlanted, match="no function"), planted(Configuration, "voters", ""):
+    with pytest.raises(NotPlanted, match="not a function"), planted(Configuration, "voters", ""):
         pass
     before = Configuration.quorum.fget.__code__  # type: ignore[attr-defined]
     with planted(Configuration.quorum.fget, "// 2 + 1", "// 3 + 1"):  # type: ignore[attr-defined]

@@ -139,16 +139,16 @@ MUTANTS = (
     ),
     _mutant(
         "a choice is never taken back",
-        _Search._take_back,
+        _Search._backtrack,
         "if not forced:",
         "if False:",
         registers,
     ),
     _mutant(
         "what leads elsewhere is taken for what was met",
-        _Search._was_met,
+        _Search._was_visited,
         "if any(not before & ~used for before in met):",
-        "if len(self._met) > 3:",
+        "if len(self._visited) > 3:",
         registers,
     ),
     _mutant(
