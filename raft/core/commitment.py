@@ -1,7 +1,7 @@
 """When an entry is committed (thesis section 3.6.2).
 
 A leader counts copies only of entries of its own term; entries of earlier terms are committed
-with them, never by counting (the five-node figure 3.7, scenario S22). A leader's own copy counts
+with them, never by counting (the five-node figure 3.7). A leader's own copy counts
 once it is durable, like anybody's, and only while it is a voter (section 4.2.2).
 """
 

@@ -19,7 +19,7 @@ class EntryKind(IntEnum):
     """Which state machine an entry is for. Several machines share one log.
 
     A kind that a node does not know stops that node before the entry is applied; it is never
-    skipped (scenario S55).
+    skipped.
     """
 
     NO_OP = 0
@@ -54,7 +54,7 @@ class Entry(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """Term and vote, one durable record (Raft thesis figure 3.1; scenario S04).
+    """Term and vote, one durable record (Raft thesis figure 3.1).
 
     ``voted_for`` is a node id, or the empty string for no vote in ``term``.
     """
@@ -67,7 +67,7 @@ class Snapshot(NamedTuple):
     """What a snapshot holds, without the contents (thesis figure 5.3): the state after ``last_index``.
 
     The label is of exactly one applied index: its term, its cluster time and the configuration in
-    force there (S19, S27). Two snapshots with the same label and checksum hold the same bytes.
+    force there. Two snapshots with the same label and checksum hold the same bytes.
     """
 
     last_index: int

@@ -1,4 +1,4 @@
-"""A leader's clock: what is due by itself, without any message (thesis sections 3.4 and 6.2)."""
+"""The leader's timers (thesis sections 3.4 and 6.2)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .transfer import drive_transfer
 
 
 def leader_tick(state: RaftState) -> None:
-    """Authority first, then heartbeats. That a quorum follows was looked at before (``step``)."""
+    """Step down if the disk has stalled, otherwise send heartbeats. ``step`` has already checked the quorum."""
     if state.disk_is_stalled():
         state.become_follower(state.current_term, "", "own disk stalled")
         return

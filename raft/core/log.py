@@ -1,13 +1,11 @@
-"""The log as the core sees it: entries by index, the newest of them in memory.
+"""The core's view of the log: entries by index, the newest of them in memory.
 
-Index 0 is the empty log's last entry, of term 0. What a snapshot holds may be cut off in front: then
-the log begins behind a *previous* entry of which only index and term are known (thesis section 5.1).
+Index 0, of term 0, precedes the first entry. After compaction the log starts after a *previous* entry, of which only
+the index and term are known (thesis section 5.1).
 
-**The window.** In memory are the entries from ``window_start`` on. Of those before it, down to
-``first_index``, the terms are known, as runs, and the entries are on disk only: whoever needs them reads
-them back. Only an entry that is durable, committed and reported for applying leaves the window. Such an
-entry is never deleted but by compaction and never changes, so what is read back is what left, whatever has
-happened meanwhile; and no truncation ever reaches behind the window.
+Entries from ``window_start`` on are in memory. Earlier ones, down to ``first_index``, are only on disk, and their terms
+are kept as runs. An entry leaves the window only once it is durable, committed and reported for applying. It never
+changes after that, so it is safe to read back, and no truncation reaches past the window.
 """
 
 from __future__ import annotations
@@ -17,15 +15,15 @@ from typing import NamedTuple
 from .entry import Entry
 
 ENTRIES_PER_MESSAGE_MAX = 1 << 14
-"""Entries in one AppendEntries, beside the bound on their payloads: entries without any would make a
-message for a follower that was long away as large as the log, and no frame holds that."""
+"""Limits an AppendEntries by count too, because empty entries would not reach the byte limit and could overflow a
+frame."""
 
 WINDOW_SLACK = 8
-"""The window is let grow by this part of its bounds before entries leave it: many at once cost little each."""
+"""The window may exceed its limits by one part in this many, so that entries are evicted in batches."""
 
 
 class OlderEntries(NamedTuple):
-    """What a start knows of the entries that it has left on disk: all before the ones that it has read in."""
+    """A summary of the entries that recovery left on disk."""
 
     last_index: int
     last_time_ns: int
@@ -169,10 +167,10 @@ class RaftLog:
         del self._entries[offset:]
 
     def shed(self, index: int, entries_max: int, bytes_max: int) -> list[Entry]:
-        """Let the oldest entries leave the window, none above ``index``, so that at most so many entries and
-        payload bytes stay; 0 for no bound. What has left. Nothing leaves while the window is little too large.
+        """Evict and return the oldest entries, none above ``index``, down to the limits (0: none). Does nothing within
+        the slack.
 
-        Whoever calls it knows that all up to ``index`` is durable and committed, and applied or about to be.
+        Entries up to ``index`` must be durable, committed and reported for applying.
         """
         entries = self._entries
         count, size = len(entries), self._bytes
@@ -213,7 +211,7 @@ class RaftLog:
         self._previous_index = index
 
     def reset(self, index: int, term: int, time_ns: int) -> None:
-        """Delete every entry; go on behind ``index``, which a snapshot holds."""
+        """Delete all entries and continue after ``index``, which a snapshot covers."""
         self._entries.clear()
         self._bytes = 0
         self._runs = [(index, term)]

@@ -19,12 +19,12 @@ class VoteResult(Enum):
 
 
 UNBOUNDED = 1 << 62
-"""The value reached by a set of no voters: it holds nobody back."""
+"""The value for an empty voter set, which never limits the result."""
 
 
 def majority_vote(voters: tuple[str, ...], votes: Mapping[str, bool]) -> VoteResult:
     """The state of an election among ``voters``. Votes are by voter id: a repeated or foreign vote
-    changes nothing (S06)."""
+    changes nothing."""
     quorum = len(voters) // 2 + 1
     granted = refused = 0
     for voter in voters:

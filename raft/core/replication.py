@@ -1,4 +1,4 @@
-"""What a leader sends to whom (thesis section 3.5; windows, section 10.2.1)."""
+"""The leader's side of log replication (thesis section 3.5; pipelining, section 10.2.1)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _refusal(state: RaftState, event: Propose) -> Refused | None:
         return Refused("NOT_LEADER", "", "this leader is no longer a voter")
     if state.transfer is not None and (state.transfer.told_at or not event.internal):
         # What the leader itself has to finish may still come in until the target is told: it has to
-        # have all of the log by then (S08).
+        # have all of the log by then.
         return Refused("BUSY", state.leader, f"leadership is being handed over to {state.transfer.target}")
     if not event.internal and state.uncommitted_bytes >= state.options.uncommitted_bytes_max:
         return Refused("BUSY", state.leader)
@@ -83,7 +83,7 @@ def _read_entries(state: RaftState, peer: str, progress: Progress) -> None:
     """What the follower lacks next is on disk only: ask for it, unless that is asked for already."""
     start = progress.next_index
     if progress.state is ProgressState.PROBE:
-        # Nothing is read for a guess: first the place must be found where the logs meet.
+        # Find the match point before reading from disk.
         send_heartbeat(state, peer, progress)
         progress.probe_sent = True
     elif not progress.reading:

@@ -1,4 +1,4 @@
-"""How many payload bytes lie where in the log: what says how much of it may be kept (thesis section 5.1)."""
+"""Tracks payload bytes along the log, to limit how much is retained (thesis section 5.1)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from .entry import Entry
 
 GROUPS = 16
-"""The entries to keep are counted in so many groups: what is kept is that much less than it might be, at most."""
+"""The number of groups per retention limit. Up to one group less than the limit may be retained."""
 
 
 class LogSizes:
@@ -50,8 +50,7 @@ class LogSizes:
             self._groups.popleft()
 
     def cut(self, index: int) -> int:
-        """What has to go so that the entries that stay up to ``index`` hold ``bytes_max`` at the most: everything
-        up to the index returned, 0 if nothing has to. A group counts as a whole."""
+        """The index to compact to so that at most ``bytes_max`` remain up to ``index``; 0 if they already fit."""
         total, end = 0, index
         for last_index, size in reversed(self._groups):
             if last_index >= index:

@@ -26,7 +26,7 @@ class PendingWrite:
     """A write handed out and not yet durable.
 
     ``last_index`` is the last index it makes durable; lowered when a truncation overtakes it, so
-    that the completion of an overwritten write says nothing about its replacement (S18).
+    that the completion of an overwritten write says nothing about its replacement.
     """
 
     __slots__ = ("last_index", "sequence", "started_at")
@@ -76,14 +76,14 @@ class RaftState:
         self.log = RaftLog(entries, previous_index, previous_term, time_ns, older)
         superseded = snapshot is not None and not self.log.matches(snapshot.last_index, snapshot.last_term)
         if snapshot is not None and superseded:
-            # Received and published, and then the power went before the log was told (S15).
+            # The node crashed between publishing a received snapshot and resetting its log.
             if max(commit_index, previous_index) > snapshot.last_index:
                 raise AssertionError(
                     f"the log begins behind {previous_index} and is committed to {commit_index}: "
                     f"{snapshot} is older, the newest one must have been lost"
                 )
             self.log.reset(snapshot.last_index, snapshot.last_term, snapshot.last_time_ns)
-        # The log may know a later term than the saved one after damage; a term is never reused (S03).
+        # The log may know a later term than the saved one after damage; a term is never reused.
         self.current_term = max(hard_state.term, self.log.last_term)
         self.voted_for = hard_state.voted_for if self.current_term == hard_state.term else ""
         if snapshot is not None:
@@ -106,16 +106,16 @@ class RaftState:
         self.durable_sequence = 0
         self.durable_index = self.log.last_index
         self.hard_state_sequence = 0
-        """The last write that carried term or vote: what every answer waits for (S05)."""
+        """The last write that carried term or vote: what every answer waits for."""
         self.pending_writes: deque[PendingWrite] = deque()
 
         self.votes: dict[str, bool] = {}
         self.pre_vote_round = 0
         self.votes_refused: dict[str, int] = {}
-        """By reason: votes and pre-votes that this node asked for and was refused. Nothing rests on it."""
+        """Refused votes and pre-votes by reason, for metrics only."""
         self.removed = False
         """A voter has said that this node was taken out of the cluster for good."""
-        # Whoever has promised a leader to keep its vote to itself has forgotten it with the process.
+        # Before the restart this node may have promised a leader not to vote.
         self.last_leader_contact = now if options.lease_reads else -(1 << 62)
         self.leader_down = False
         """The leader that was heard last has been reported down since (``failover``)."""
@@ -133,7 +133,7 @@ class RaftState:
         """See :meth:`note_contact`."""
         self.transfer: Transfer | None = None
         self.lease_forfeited = False
-        """Somebody was told to campaign in spite of this leader: votes may be given away behind its back."""
+        """TimeoutNow was sent, so followers may vote despite the lease."""
         self.pending_reads: deque[PendingRead] = deque()
         self.read_round_at = 0
         """When heartbeats were last sent for the sake of reads."""
@@ -249,7 +249,7 @@ class RaftState:
         return self.now - self.last_leader_contact < self.options.election_timeout
 
     def disk_is_stalled(self) -> bool:
-        """The oldest write has been pending for longer than the bound (S07)."""
+        """The oldest write has been pending for longer than the bound."""
         pending = self.pending_writes
         return bool(pending) and self.now - pending[0].started_at > self.options.stall_bound
 
@@ -274,7 +274,7 @@ class RaftState:
             self._configuration_changed()
 
     def truncate_from(self, index: int) -> None:
-        """Delete from ``index`` on. Never at or below the commit index (S17)."""
+        """Delete from ``index`` on. Never at or below the commit index."""
         if index <= self.commit_index:
             raise AssertionError(f"truncation at {index} would delete committed entries up to {self.commit_index}")
         self._open_write()
@@ -284,14 +284,14 @@ class RaftState:
         for write in self.pending_writes:
             write.last_index = min(write.last_index, index - 1)
         if self._configurations[-1][0] >= index:
-            # Back to what was in force before: a configuration counts while it is in the log (S25).
+            # Back to what was in force before: a configuration counts while it is in the log.
             while self._configurations[-1][0] >= index:
                 self._configurations.pop()
             self._configuration_changed()
 
     def reset_log(self, snapshot: Snapshot) -> None:
-        """Drop the log for a snapshot that is durable here and not part of it (S15). What was committed is
-        in the snapshot, whose configuration replaces every one that it covers (S27)."""
+        """Drop the log for a snapshot that is durable here and not part of it. What was committed is
+        in the snapshot, whose configuration replaces every one that it covers."""
         if snapshot.last_index <= self.commit_index:
             raise AssertionError(f"{snapshot} would take committed entries up to {self.commit_index} away")
         self._open_write()
@@ -360,14 +360,14 @@ class RaftState:
         self._write_compact_to = 0
         self._write_entries = []
 
-    # -- speaking ---------------------------------------------------------------------------------
+    # -- sending ----------------------------------------------------------------------------------
 
     def send(self, to: str, message: Message, after: int = 0) -> None:
-        """Send once write ``after`` is durable; never before the current term and vote are (S05)."""
+        """Send once write ``after`` is durable; never before the current term and vote are."""
         self.out.sends.append(Send(to, message, self.sendable_after(after)))
 
     def sendable_after(self, after: int = 0) -> int:
-        """The write that a message has to wait for which needs ``after``; 0 for none."""
+        """The write that a message depending on ``after`` must wait for; 0 for none."""
         after = max(after, self.hard_state_sequence)
         return after if after > self.durable_sequence else 0
 
@@ -384,8 +384,7 @@ class RaftState:
             self.lease_contact = quorum_value(self.configuration, contacts)
 
     def lease_bound(self) -> int:
-        """For how long after the sending of what a quorum has answered nobody else can have been voted for: the
-        shortest of what this leader and those that answered it go by, nanoseconds. Their settings may differ (S49)."""
+        """The lease duration in nanoseconds: the shortest election timeout of this leader and its followers."""
         promises = [progress.promise for progress in self.progress.values() if progress.promise]
         return min(self.options.election_timeout, *promises) if promises else self.options.election_timeout
 

@@ -64,7 +64,7 @@ NEVER = 1 << 62
 
 
 class Raft(RaftState):
-    """A Raft node as a function of its events. No clock, no chance, no I/O of its own."""
+    """A Raft node as a function of its events, with no clock, randomness or I/O of its own."""
 
     def step(self, event: Event) -> Effects:
         """Take one event and return what has to be done about it.
@@ -101,7 +101,7 @@ class Raft(RaftState):
         return self.out
 
     def _refuse(self, event: Event) -> None:
-        """Whoever asks is always answered (S44)."""
+        """Every request gets a response, even after a storage failure."""
         match event:
             case Propose() | ChangeConfiguration():
                 self.out.proposed = Refused("NOT_LEADER", "")
@@ -125,15 +125,14 @@ class Raft(RaftState):
             case PeerDown():
                 failover.peer_down(self, event.peer)
             case Campaign():
-                # A timeout without a word keeps this node's promise to a leader that answers from its lease.
+                # Campaigning would break this node's promise to a leader that serves lease reads.
                 promised = self.options.lease_reads and self.has_live_leader()
                 if self.role is not Role.LEADER and not promised:
                     election.start_election(self)
             case StepDown():
                 if self.role is not Role.FOLLOWER:
                     self.become_follower(self.current_term, "", event.reason)
-                    # Whoever gives up for a reason must not be the first to ask again: the others'
-                    # timers run out within two timeouts of its last heartbeat.
+                    # Let the others campaign first. Their timers expire within two timeouts of the last heartbeat.
                     self.election_deadline += 2 * self.options.election_timeout
             case Read():
                 read_index.handle_read(self, event)
@@ -200,9 +199,8 @@ class Raft(RaftState):
         return min(self.quorum_contact, now) + self.options.election_timeout - now
 
     def stale_age(self, now: int) -> int | None:
-        """How old the state here may be, as far as this node knows: nanoseconds since a leader's word was
-        heard, or since a quorum followed this leader. None if there is none, or if something is known to be
-        committed that the state lacks: for how long, nobody says."""
+        """An upper bound on the state's age: nanoseconds since contact with the leader, or on a leader with a quorum.
+        None if there is no leader or committed entries are not yet applied."""
         if self.apply_reported < max(self.commit_index, self.told_commit_index):
             return None
         if self.role is Role.LEADER:
@@ -271,7 +269,7 @@ class Raft(RaftState):
             progress.chunk_sent_at = 0
 
     def _storage_failed(self) -> None:
-        # Nor does it follow anybody: what it has asked its leader will not be answered.
+        # Forget the leader too, so that forwarded reads are refused.
         self.become_follower(self.current_term, "", "storage failed")
         read_index.drop_reads(self)
         self.failed = True
