@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import multiprocessing
 import os
 import subprocess
 import sys
@@ -40,6 +41,15 @@ def environment(**more: str) -> dict[str, str]:
     """For a process of its own: finds the package, and nothing of the user's settings."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("FENCEPOST_")}
     return {**kept, "PYTHONPATH": str(SOURCES), "PYTHONUNBUFFERED": "1", **more}
+
+
+def fork(*arguments: str) -> multiprocessing.Process:
+    """The command in a process forked from a server that has imported the proxy, which saves half a second."""
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload(["pytest", "httpcore", "fencepost.cli.main", "fencepost.runtime.proxy.serving"])
+    process = context.Process(target=exec, args=(f"import sys; sys.argv[1:] = {arguments!r}; {PROGRAM[-1]}", {}))
+    process.start()
+    return process
 
 
 def start(*arguments: str, cwd: Path | None = None, **environment_more: str) -> subprocess.Popen[bytes]:
