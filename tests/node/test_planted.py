@@ -132,7 +132,7 @@ FAULTS = [
     Fault(
         "accepted answered twice",
         _SubmissionSink.applied,
-        "if key.wait != Wait.ACCEPTED:",
+        "if key[_WAIT] != Wait.ACCEPTED:",
         "if True:",
         answers.test_accepted_is_answered_once_also_when_it_turns_out_a_replay_or_a_reuse,
     ),
