@@ -52,6 +52,7 @@ RARE = {
     "the checksum of a body is not compared": Focus("disk.rot"),
     "a record is not synced": _POWER_CUTS,
     "a snapshot is not synced before it gets its name": _POWER_CUTS,
+    "a volume is not synced": _POWER_CUTS,
     "a name is not synced": _POWER_CUTS,
     "what a truncation has deleted is read back": _DIVERGED,
     "the checksum of a frame is not compared": Focus("network.corruption"),
