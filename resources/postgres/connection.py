@@ -22,7 +22,7 @@ from ...raft.logs import get_logger
 from ..common.errors import library, unavailable
 from ..common.server_url import is_malformed, malformed, place_of
 from ..common.sql_ledger import BatchRefused, check_format, schema_error
-from .errors import CONNECT_REFUSED, Cause, cause_of, outcome_of, session_survives, sqlstate
+from .errors import CONNECT_REFUSED, STATEMENT_GONE, Cause, cause_of, outcome_of, session_survives, sqlstate
 from .guard_tables import FORMAT as GUARD_FORMAT
 from .guard_tables import SCHEMA as GUARD_SCHEMA
 from .guard_tables import TOKEN_MISSING
@@ -35,6 +35,9 @@ ANSWER_MARGIN_S = 2.0
 
 _READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
     FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
+
+_LOCKED = "see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
+_NEXT_STEPS = {"55P03": _LOCKED, "57014": _LOCKED, "42501": "GRANT that privilege to the role in the url"}
 
 COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
 """Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""
@@ -276,7 +279,7 @@ class PostgresConnection:
             committing = True
             await connection.execute(COMMIT)
         except broken as error:
-            self._direct &= sqlstate(error) != "26000"  # A named statement is gone.
+            self._direct &= sqlstate(error) != STATEMENT_GONE
             definite = session_survives(error)
             # Classes 22 and 54 outside an effect: an id or lane that the ledger's encoding or index cannot hold.
             by_command = committing or sqlstate(error)[:2] in ("22", "54")
@@ -304,12 +307,9 @@ class PostgresConnection:
         """An error that is not an attempt's fault. The message never contains the password."""
         code = sqlstate(error)
         why = f": {str(error) or type(error).__name__}"
-        held = code in ("55P03", "57014")
         return ResourceUnavailable(
             f"resource {self._name!r}: {self.place} {what}{why}{f' ({code})' if code else ''}",
-            next_step="see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
-            if held
-            else "check the server and the network",
+            next_step=_NEXT_STEPS.get(code, "check the server and the network"),
             outcome=outcome,
         )
 

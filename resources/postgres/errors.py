@@ -67,6 +67,8 @@ _BAD_INPUT = frozenset({"42601", "42602", "42622", "0A000"})
 """Also raised for a value, by ``to_tsquery`` for example. The error then has no position in the SQL."""
 _STATEMENT_CLASSES = frozenset({"42", "0A"})
 _DRIVER_STATE = frozenset({"InterfaceError", "InternalClientError", "OutdatedSchemaCacheError"})
+STATEMENT_GONE = "26000"
+"""A named statement does not exist, which is a sign of a pooler."""
 CONNECT_REFUSED = frozenset({"28000", "28P01", "3D000", "42501"})
 """Wrong user, password or database."""
 

@@ -56,7 +56,8 @@ class SourceCoordinator(LoopObserver):
 
     def _start(self, tenure: Tenure) -> None:
         loop = asyncio.get_running_loop()
-        self._runtime = self._runtime or ThreadRuntime(loop)
+        new_loop = type(loop) if type(loop).__module__ == "uvloop" else asyncio.new_event_loop
+        self._runtime = self._runtime or ThreadRuntime(loop, new_loop=new_loop)
         self._tenure, self._deposed = tenure, Future()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
         effects = {scope(name, effect) for name, each in self._effects.status().items() for effect in each["effects"]}

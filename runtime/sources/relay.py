@@ -91,17 +91,18 @@ class Relay:
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source active", source=self._name)
             empty_reads = 0 if found else empty_reads + 1
-            if await self._window.adjust() or (self._stranded and not more):
+            if await self._window.resume() or (self._stranded and not more):
                 self._rewind()
             elif not found:
                 await self._table.wait(empty_reads)
 
     async def step(self) -> tuple[int, bool]:
         """Relay one batch. Returns its size, and whether more rows may be ready."""
-        rows, more = await self._table.read(self._window.paused | self._unmarked)
+        rows, more = await self._table.read(self._window.paused.keys() | self._unmarked)
         if not rows:
             return 0, False
-        batch = [(row, self._decode(row)) for row in rows if row[:2] not in self._undeleted]
+        admitted = await self._window.admit([row for row in rows if row[:2] not in self._undeleted])
+        batch = [(row, self._decode(row)) for row in admitted]
         while (outcome := await self._on_node(self._intake.submit, batch)) is None:  # noqa: ASYNC110 - a retry
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)
@@ -112,7 +113,7 @@ class Relay:
             # The effects go before the delete, and the next batch grows, which leaves the writers more of the database.
             await asyncio.sleep(min(len(rows) * _GATHER_PER_ROW_S, _GATHER_MAX_S))
         done = [row for row in rows if row[:2] in self._undeleted]
-        settled = await self._table.settle(done, outcome.refused)
+        settled = await self._table.settle(done, outcome.refused) if done or outcome.refused else set()
         self._undeleted -= {row[:2] for row in done if row.id in settled}
         while len(self._undeleted) > UNDELETED_MAX:
             self._undeleted.pop()
@@ -148,7 +149,7 @@ class Relay:
         while True:
             started, before, survey = time.monotonic(), self.progress.survey, None
             with suppress(Exception):  # The relay reports outages, and must outlive them.
-                survey = await self._survey_table.survey(self._window.paused)
+                survey = await self._survey_table.survey(list(self._window.paused))
             self.progress.survey = survey
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True

@@ -12,10 +12,12 @@ import sqlite3
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ...resources.sqlite.connection import SqliteConnection
+from ...raft.core.errors import ResourceUnavailable
+from ...resources.sqlite.connection import SqliteConnection, primary_code
 from .table import (
     BATCH_BYTES,
     BATCH_ROWS,
@@ -28,13 +30,14 @@ from .table import (
     Owner,
     Row,
     Survey,
+    decode_text,
     not_initialised,
     poll_delay_s,
 )
 
 T = TypeVar("T")
 
-_BUSY_TIMEOUT_MS = 1500
+_BUSY_TIMEOUT_MS, _CREATE_TIMEOUT_MS = 250, 5000
 _COUNT_EDIT = "BEGIN UPDATE fencepost_source SET edits = edits + 1; END;"
 
 SCHEMA = f"""\
@@ -76,8 +79,8 @@ _SURVEY = f"""SELECT count(*), coalesce(max((julianday() - julianday(min(created
 
 class _Connection(SqliteConnection):
     def _make_tables(self, connection: sqlite3.Connection) -> None:
-        """A source has no ledger. Text that is not UTF-8 must fail its own row, not the whole read."""
-        connection.text_factory = lambda data: data.decode("utf-8", "surrogateescape")
+        """A source has no ledger."""
+        connection.text_factory = decode_text
 
 
 class SqliteTable:
@@ -86,7 +89,8 @@ class SqliteTable:
     def __init__(self, name: str, path: Path, *, poll_s: float) -> None:
         self._name = name
         self._path = path
-        self._connection = _Connection(name, path, schema="", busy_timeout_ms=_BUSY_TIMEOUT_MS, foreign_keys=True)
+        self._connect = partial(_Connection, name, path, schema="", foreign_keys=True)
+        self._connection = self._connect(busy_timeout_ms=_BUSY_TIMEOUT_MS)
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
         self._poll_s = poll_s
         self._fingerprint: Any = None
@@ -107,6 +111,7 @@ class SqliteTable:
             for statement in SCHEMA.split(";\n"):
                 database.execute(statement)
 
+        self._connection = self._connect(busy_timeout_ms=_CREATE_TIMEOUT_MS)
         await self._transact(work, write=True, create=True)
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
@@ -154,7 +159,12 @@ class SqliteTable:
             database.executemany("UPDATE fencepost_outbox SET error = ? WHERE id = ?", marks)
             return unchanged
 
-        return await self._transact(work, write=True)
+        try:
+            return await self._transact(work, write=True)
+        except ResourceUnavailable as error:
+            if primary_code(error.__cause__ or error) != sqlite3.SQLITE_BUSY:
+                raise
+            return set()  # A writer has locked every row. Reads continue.
 
     async def wait(self, empty_reads: int) -> None:
         await asyncio.sleep(poll_delay_s(empty_reads, self._poll_s))

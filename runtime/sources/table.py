@@ -71,6 +71,11 @@ def scope(resource: str, name: str) -> str:
     return f"{resource}\n{name}"
 
 
+def decode_text(data: bytes) -> str:
+    """Text that is not UTF-8 must fail its own row, not the whole read."""
+    return data.decode("utf-8", "surrogateescape")
+
+
 def not_initialised(name: str, why: object) -> ConfigurationError:
     return ConfigurationError(f"source {name!r}: {why}", next_step=f"fencepost source init {name} --config FILE")
 

@@ -1,65 +1,109 @@
-"""Limits a relay's unfinished commands, so that a backlog waits in the table and not in every node's memory."""
+"""Limits a relay's unfinished commands, so that a backlog waits in the table and not in every node's memory.
+
+A lane that is stuck keeps its share of the resource's window. So in the second half of the window a lane starts with a
+small limit, which grows when it finishes commands, as in TCP's slow start.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 
 from .table import Row, scope
 
 LANE_COMMANDS_MAX = 2000
+LANE_COMMANDS_FIRST = 8
 RESOURCE_COMMANDS_MAX = 20_000
 COMMAND_BYTES = 4096
 """A command counts once more for each of these in its payload."""
+_GROWTH = 16
 _PATIENCE_S = 0.25
+_REFILL_S = 3.0
 
 
 class Window:
+    """Its keys are resources and the :func:`~.table.scope` of lanes."""
+
     def __init__(self, unfinished: Callable[[str, list[int]], Awaitable[list[int]]]) -> None:
         self._unfinished = unfinished
         self._commands: defaultdict[str, dict[int, tuple[str, int]]] = defaultdict(dict)
-        """Scope and weight, by resource and log index. Finished commands are removed only when a limit is reached."""
-        self._load: dict[str, int] = {}
-        self._full: set[str] = set()
-        self._checked_at = 0.0
-        self.paused: set[str] = set()
-        """Resources and lanes whose rows must stay in the table."""
+        """Lane and weight, by resource and log index. Finished commands are removed only when a limit is reached."""
+        self._load: Counter[str] = Counter()
+        self._grown: dict[str, int] = {}
+        self._counted_at = self._refilled_at = 0.0
+        self.paused: dict[str, int] = {}
+        """Keys whose rows must stay in the table, with their load when they were paused."""
+
+    async def admit(self, rows: Sequence[Row]) -> list[Row]:
+        """The rows that fit. The lanes or resources of the others are paused."""
+        fitting, full = self._fit(rows)
+        # Skipping a paused backlog costs a scan of it, so a resource that is merely busy gets a moment.
+        for pause_s in (0, *[_PATIENCE_S / 5] * 5):
+            if not full:
+                break
+            await asyncio.sleep(pause_s)
+            finished = await self._recount()
+            fitting, full = self._fit(rows)
+            if pause_s and finished.keys().isdisjoint(full):
+                break
+        self.paused |= full
+        return fitting
+
+    def _fit(self, rows: Sequence[Row]) -> tuple[list[Row], dict[str, int]]:
+        fitting, full = [], {}
+        loads: dict[str, int] = {}
+        for row in rows:
+            lane, weight = _cost(row)
+            total, own = loads.get(row.resource) or self._load[row.resource], loads.get(lane) or self._load[lane]
+            crowded = total >= RESOURCE_COMMANDS_MAX // 2
+            if total >= RESOURCE_COMMANDS_MAX:
+                full[row.resource] = total
+            elif lane and own >= (self._grown.get(lane, LANE_COMMANDS_FIRST) if crowded else LANE_COMMANDS_MAX):
+                full[lane] = own
+            else:
+                fitting.append(row)
+                loads[row.resource], loads[lane] = total + weight, own + weight
+        return fitting, full
 
     def add(self, row: Row, index: int) -> None:
         commands = self._commands[row.resource]
         if index not in commands:
-            lane = scope(row.resource, row.lane) if row.lane else ""
-            commands[index] = lane, 1 + len(row.payload or "") // COMMAND_BYTES
-            self._count(row.resource, *commands[index])
+            lane, weight = commands[index] = _cost(row)
+            self._load[row.resource] += weight
+            self._load[lane] += weight
 
-    def _count(self, resource: str, lane: str, weight: int) -> None:
-        for key, limit in ((resource, RESOURCE_COMMANDS_MAX), (lane, LANE_COMMANDS_MAX)):
-            if load := self._load.pop(key, 0) + weight:
-                self._load[key] = load
-            if key and load >= (limit // 2 if key in self.paused else limit):
-                self._full.add(key)
-            else:
-                self._full.discard(key)
-
-    async def adjust(self) -> bool:
-        """Pause what is full, and resume what is half empty. Returns whether anything was resumed."""
-        started = time.monotonic()
-        if self._full - self.paused or (self.paused and started > self._checked_at + _PATIENCE_S):
-            await self._recount()
-        # Skipping a paused backlog costs a scan of it, so a resource that is merely busy gets a moment.
-        while self._full - self.paused and time.monotonic() < started + _PATIENCE_S:
-            await asyncio.sleep(_PATIENCE_S / 5)
-            await self._recount()
-        resumed, self.paused = self.paused - self._full, set(self._full)
+    async def resume(self) -> bool:
+        """Resume what has finished half of its commands. Returns whether there was any."""
+        now = time.monotonic()
+        if not self.paused or now < self._counted_at + _PATIENCE_S:
+            return False
+        await self._recount()
+        resumed = {key for key, load in self.paused.items() if self._load[key] <= load // 2}
+        if now >= self._refilled_at + _REFILL_S:  # More than half of a resource's commands may be stuck.
+            self._refilled_at = now
+            resumed |= {key for key in self._commands if key in self.paused and self._load[key] < RESOURCE_COMMANDS_MAX}
+        if len(self._grown) > RESOURCE_COMMANDS_MAX:
+            self._grown.clear()
+        for key in resumed:
+            self._grown[key] = min(self.paused.pop(key) * _GROWTH, LANE_COMMANDS_MAX)
         return bool(resumed)
 
-    async def _recount(self) -> None:
+    async def _recount(self) -> Counter[str]:
+        """Remove finished commands, and return their load."""
+        finished: Counter[str] = Counter()
         for resource, commands in self._commands.items():
             unfinished = await self._unfinished(resource, list(commands))
             if len(unfinished) < len(commands):
                 for index in commands.keys() - unfinished:
                     lane, weight = commands.pop(index)
-                    self._count(resource, lane, -weight)
-        self._checked_at = time.monotonic()
+                    finished[resource] += weight
+                    finished[lane] += weight
+        self._load -= finished
+        self._counted_at = time.monotonic()
+        return finished
+
+
+def _cost(row: Row) -> tuple[str, int]:
+    return row.lane and scope(row.resource, row.lane), 1 + len(row.payload or "") // COMMAND_BYTES

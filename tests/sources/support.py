@@ -55,7 +55,7 @@ class Shop:
         self.execute(
             f"""WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})
             INSERT INTO fencepost_outbox(resource, effect, lane, payload)
-            SELECT '{resource}', 'charge', '{lane}', {"to_json(i)" if self.url else "i"} FROM n"""
+            SELECT '{resource}', 'charge', '{lane}', i FROM n"""
         )
 
     def errors(self):

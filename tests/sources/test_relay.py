@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from fencepost.raft.node import service
+from fencepost.raft.outbox import state
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command
 from fencepost.runtime.sources import window
 from fencepost.runtime.sources.intake import Intake
@@ -15,7 +16,7 @@ from ..cli.running import run
 from ..house.documents import blocks
 from ..house.tree import ROOT
 from ..servers.postgres import pgbouncer
-from .support import only_postgres, only_sqlite, until
+from .support import Shop, only_postgres, only_sqlite, until
 
 BOOKS = """
 [resources.books]
@@ -55,8 +56,8 @@ async def test_a_bad_row_holds_only_its_lane_until_it_is_repaired(shop):
         assert "source shop: active, backlog 16" in shown
         assert "chrage" in shown
         shop.execute(
-            f"""UPDATE fencepost_outbox SET error = NULL, effect = 'charge', operation_id = id,
-            payload = {"lane::json" if shop.url else "lane"} WHERE error IS NOT NULL"""
+            """UPDATE fencepost_outbox SET error = NULL, effect = 'charge', operation_id = id,
+            payload = lane WHERE error IS NOT NULL"""
         )
         await until(lambda: len(shop.charged) == 19)
         assert all(shop.charged.index(lane, 3) < shop.charged.index(100 + lane) for lane in range(8))
@@ -138,15 +139,104 @@ async def test_a_leader_that_defines_the_effect_retries_its_rows_into_the_same_d
 @pytest.mark.endure
 @pytest.mark.parametrize(("lane", "limit"), [("a", "LANE_COMMANDS_MAX"), ("", "RESOURCE_COMMANDS_MAX")])
 async def test_the_backlog_of_a_stalled_resource_stays_in_the_table(shop, monkeypatch, lane, limit):
-    monkeypatch.setattr(window, limit, 500)
-    shop.fill(1200, lane=lane, resource="books")
+    monkeypatch.setattr(window, limit, 50)
+    shop.fill(90, lane=lane, resource="books")
     shop.execute("UPDATE fencepost_outbox SET payload = '{}'")
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys)):
         await until(lambda: shop.charged)
-        await shop.status(backlog=200, relayed=1001)
+        await shop.status(backlog=40, relayed=51)
         shop.execute("CREATE TABLE books(id text)")
-        await until(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (1200,))
+        await until(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
+
+
+@pytest.mark.endure
+async def test_stuck_lanes_leave_room_for_the_other_rows_of_their_resource(shop, monkeypatch):
+    monkeypatch.setattr(window, "LANE_COMMANDS_MAX", 50)
+    monkeypatch.setattr(window, "RESOURCE_COMMANDS_MAX", 200)
+    shop.execute("CREATE TABLE books(id text)")
+    for lane in "abcdefg":
+        shop.fill(100, lane=lane, resource="books")
+    shop.execute("UPDATE fencepost_outbox SET payload = '{}', operation_id = id")
+    shop.execute("UPDATE fencepost_outbox SET effect = 'stuck' WHERE id < 600 AND id % 100 = 1")
+    stuck = '[resources.books.effects.stuck]\nsql = "INSERT INTO missing VALUES (1)"\n'
+    async with shop.node(BOOKS.format(keys=shop.keys) + stuck):
+        await until(lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(601, 701)])
+        await shop.status(backlog=600 - 2 * 50 - 4 * window.LANE_COMMANDS_FIRST)
+
+
+@only_sqlite
+async def test_an_expired_id_is_refused_and_holds_its_lane(shop, monkeypatch):
+    initialise = state.OutboxState.__init__
+
+    def with_forgotten_ids(self, *arguments, **options):
+        initialise(self, *arguments, **options)
+        self.forgotten_ids_ns = 0x018000000000 * 10**6
+
+    monkeypatch.setattr(state.OutboxState, "__init__", with_forgotten_ids)
+    shop.insert(1, operation_id="01800000-0000-7000-8000-000000000000")
+    shop.insert(2)
+    shop.insert(3, operation_id="01800000-0001-7000-8000-000000000000", lane="b")
+    async with shop.node():
+        await until(lambda: shop.errors() == ["OPERATION_ID_EXPIRED", None] and shop.charged == [3])
+
+
+@only_sqlite
+@pytest.mark.endure
+async def test_an_open_write_transaction_does_not_hold_up_committed_rows(shop, monkeypatch):
+    monkeypatch.setattr("fencepost.runtime.sources.sqlite.BATCH_ROWS", 2)
+    async with shop.node():
+        await shop.status(state="active")
+        shop.fill(5)
+        shop.execute("BEGIN IMMEDIATE")
+        await until(lambda: len(shop.charged) == 5)
+        shop.execute("ROLLBACK")
+        await shop.status(backlog=0, relayed=5)
+    assert shop.charged == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(("encoding", "expected"), [("SQL_ASCII", ["é"]), ("LATIN1", ["é", "Ã©"])])
+async def test_database_encodings(postgres, tmp_path, encoding, expected):
+    postgres.query(f"CREATE DATABASE source_{encoding} ENCODING {encoding} LOCALE 'C' TEMPLATE template0")
+    shop = Shop(tmp_path, f"{postgres.url.rpartition('/')[0]}/source_{encoding.lower()}")
+    with shop.stack:
+        async with shop.table() as table:
+            await table.create()
+        shop.execute(r"""INSERT INTO fencepost_outbox(operation_id, resource, effect, payload)
+            SELECT t, 'cards', 'charge', t FROM unnest(ARRAY[E'"\xe9"', E'"\xc3\xa9"']) t""")
+        async with shop.node():
+            await shop.status(backlog=2 - len(expected), refused=2 - len(expected))
+            await until(lambda: sorted(shop.charged) == sorted(expected))
+
+
+@only_postgres
+async def test_a_role_with_the_documented_privileges_in_a_schema_of_its_own(shop):
+    shop.insert(1)
+    shop.execute("""CREATE ROLE relay LOGIN; ALTER ROLE relay SET default_transaction_isolation = serializable;
+        CREATE SCHEMA queue; GRANT USAGE ON SCHEMA queue TO relay; SET search_path = queue, public;
+        ALTER TABLE fencepost_outbox SET SCHEMA queue; ALTER TABLE fencepost_source SET SCHEMA queue;
+        GRANT SELECT, UPDATE ON fencepost_outbox TO relay; GRANT SELECT, INSERT, UPDATE ON fencepost_source TO relay""")
+    shop.stack.callback(shop.execute, "DROP SCHEMA queue CASCADE; DROP ROLE relay")
+    url = shop.url.replace("owner@", "relay@") + "?search_path=queue"
+    async with shop.node(keys=shop.keys.replace(shop.url, url)):
+        assert "GRANT" in (await shop.status(state="unavailable", relayed=0))["last_error"]
+        shop.execute("GRANT DELETE ON fencepost_outbox TO relay")
+        await shop.status(state="active", relayed=1, backlog=0)
+
+
+@only_postgres
+async def test_truncating_and_restoring_under_a_running_relay(shop):
+    shop.fill(3)
+    shop.execute("CREATE TABLE backup AS TABLE fencepost_outbox; DELETE FROM fencepost_outbox WHERE id = 3")
+    async with shop.node():
+        await shop.status(relayed=2, backlog=0)
+        shop.execute("INSERT INTO fencepost_outbox OVERRIDING SYSTEM VALUE TABLE backup")
+        await until(lambda: 3 in shop.charged)
+        shop.execute("TRUNCATE fencepost_outbox, fencepost_source RESTART IDENTITY")
+        shop.insert(4)
+        await until(lambda: 4 in shop.charged)
+    assert shop.charged == [1, 2, 3, 4]
 
 
 @only_postgres

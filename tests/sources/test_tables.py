@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 from contextlib import closing, suppress
 
+import psycopg
 import pytest
 
 from fencepost.raft.core.errors import StaleLeader, WrongCluster
@@ -141,7 +142,8 @@ async def test_reads_do_not_scan_a_blocked_backlog_again(shop, table):
 
 
 @only_postgres
-async def test_writers_notify_only_an_idle_relay(shop, table):
+@pytest.mark.parametrize("paused", [(), ["cards"]])
+async def test_writers_notify_only_an_idle_relay(shop, table, paused):
     notifications = []
     shop.connection.add_notify_handler(notifications.append)
     shop.execute("LISTEN fencepost_outbox")
@@ -149,12 +151,34 @@ async def test_writers_notify_only_an_idle_relay(shop, table):
     assert not notifications
     async with asyncio.timeout(30):  # The next poll is in an hour.
         await table.wait(100)
-        await table.read(())
+        await table.read(paused)
         shop.insert(2)
         await table.wait(100)
-    await table.read(())
+        await table.read(paused)
+        await table.wait(100)
     shop.insert(3)
     assert len(notifications) == 1
+
+
+@only_postgres
+async def test_an_open_transaction_does_not_leave_other_rows_to_the_next_poll(shop, table):
+    with shop.connection.transaction():
+        shop.insert(1)
+        shop.insert(2, on=shop.connect())
+        async with asyncio.timeout(30):
+            await table.wait(100)
+        assert await payloads(table) == [2]
+
+
+@only_postgres
+async def test_a_payload_is_json_in_any_string_or_json_type(shop, table):
+    insert = "INSERT INTO fencepost_outbox(resource, effect, payload) VALUES ('a', 'b', %s::{})"
+    for kind in ("text", "varchar", "json", "jsonb"):
+        shop.execute(insert.format(kind), ["1"])
+    for kind, payload in (("text", "{'a': 1}"), ("bytea", b"1")):
+        with pytest.raises(psycopg.DataError):
+            shop.execute(insert.format(kind), [payload])
+    assert await payloads(table) == [1] * 4
 
 
 @only_postgres

@@ -1,0 +1,48 @@
+"""The limits on unfinished commands, at their real sizes."""
+
+import pytest
+
+from fencepost.runtime.sources import window
+from fencepost.runtime.sources.table import Row
+
+
+class Backlog:
+    """Commands in lanes that start with "stuck" never finish. The others finish before the next recount."""
+
+    def __init__(self):
+        self.lanes = []
+        self.window = window.Window(self.unfinished)
+
+    async def unfinished(self, resource, indexes):
+        return [index for index in indexes if self.lanes[index].startswith("stuck")]
+
+    async def relay(self, lanes, payload="{}"):
+        rows = await self.window.admit([Row(0, 0, "", "cards", "charge", lane, payload) for lane in lanes])
+        for row in rows:
+            self.window.add(row, len(self.lanes))
+            self.lanes.append(row.lane)
+        return len(rows)
+
+
+@pytest.fixture
+def backlog(monkeypatch):
+    monkeypatch.setattr(window, "_PATIENCE_S", 0)
+    monkeypatch.setattr(window, "_REFILL_S", 0)
+    return Backlog()
+
+
+@pytest.mark.parametrize("order", [list, sorted], ids=["interleaved", "one after another"])
+async def test_a_working_lane_reaches_its_full_limit_beside_stuck_ones(backlog, order):
+    await backlog.relay(order(f"stuck {number % 15}" for number in range(22_000)))
+    assert not await backlog.window.resume()
+    for expected in (8, 128, 2000, 2000):
+        assert await backlog.relay(["working"] * 2001) == expected
+        assert await backlog.window.resume()
+
+
+async def test_a_resource_resumes_although_most_of_its_window_is_stuck(backlog):
+    weighs_100 = " " * 99 * window.COMMAND_BYTES
+    await backlog.relay([f"stuck {number}" for number in range(150)], weighs_100)
+    assert await backlog.relay([""] * 60, weighs_100) == 50
+    assert list(backlog.window.paused) == ["cards"]
+    assert await backlog.window.resume()
