@@ -7,8 +7,8 @@ direct   64 callers enqueue jobs, each waiting until its job is durable
 notify   the writers' commit rate with no trigger, with the trigger as installed, and if every commit notified
 backlog  a node's memory while rows wait for a stalled resource, and the latency of other rows meanwhile
 
-The job is one row into PostgreSQL. A rate runs from the first call until the last job's row is visible, and every
-run checks that each job has exactly one row. Latency runs from sending COMMIT to the job's INSERT.
+The job is one row into PostgreSQL. A rate runs from the first call until the last job has committed, and every
+run checks that each job has exactly one row. Latency runs from sending COMMIT to the commit of the job's row.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from .rounds import alternate, machine
 CALLERS = 64
 TABLES = """DROP SCHEMA IF EXISTS public, fencepost, dbos CASCADE; CREATE SCHEMA public;
     CREATE TABLE orders(number bigint);
-    CREATE TABLE effects(number bigint, at timestamptz DEFAULT clock_timestamp());"""
+    CREATE TABLE effects(number bigint);"""
 RESOURCE = """
 [resources.{name}]
 kind = "postgres"
@@ -95,25 +95,24 @@ class Bench:
             return await self.database.fetchval("SELECT count(*) FROM effects") >= count
 
         await until(look, within_s=300, what=f"{count} jobs")
-        ended = time.monotonic()
-        rows = await self.database.fetch("SELECT number, at FROM effects ORDER BY number")
+        rows = await self.database.fetch("SELECT number, pg_xact_commit_timestamp(xmin) FROM effects ORDER BY number")
         if [number for number, _ in rows] != list(range(count)):
             raise SystemExit(f"{count} jobs left {len(rows)} rows, or the wrong ones")
         await self.database.execute("TRUNCATE effects")
-        return ended, [at.timestamp() for _, at in rows]
+        return [at.timestamp() for _, at in rows]
 
     async def rate(self, call):
         await self.executed(await self.load(call, self.arguments.seconds / 10))  # Warm-up.
-        started = time.monotonic()
+        started = time.time()
         count = await self.load(call, self.arguments.seconds)
-        return count / ((await self.executed(count))[0] - started)
+        return count / (max(await self.executed(count)) - started)
 
     async def idle_ms(self, call):
         sent = []
         for number in range(max(3, int(self.arguments.seconds * 15))):
             await asyncio.sleep(0.06)
             sent.append(await call(self.database, number))
-        _, times = await self.executed(len(sent))
+        times = await self.executed(len(sent))
         return median(after - before for before, after in zip(sent, times, strict=True)) * 1e3
 
     async def compare(self, title, measure, calls):
@@ -196,7 +195,7 @@ def main():
     with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
         Path(folder).chmod(0o711)
         server = PostgresServer(Path(folder))
-        server.start_blocking(max_connections="200")
+        server.start_blocking(max_connections="200", track_commit_timestamp="on")
         try:
             uvloop.run(run(server.url, arguments))
         finally:
