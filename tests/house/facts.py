@@ -274,6 +274,7 @@ LIMITS = {
         ("runtime.sources.table:TEXT_BYTES_MAX", "A payload's text before it is normalised", "COMMAND_INVALID"),
         ("runtime.sources.table:REFUSED_SHOWN", "Refused rows listed", "Only counted"),
         ("runtime.sources.window:LANE_COMMANDS_MAX", "Unfinished commands per lane", "Rows wait"),
+        ("runtime.sources.window:LANE_COMMANDS_FIRST", "A lane's first limit in a half-full resource", "Rows wait"),
         ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Unfinished commands per resource", "Rows wait"),
         ("runtime.sources.window:COMMAND_BYTES", "Payload that counts as one more command", ""),
         ("runtime.sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
