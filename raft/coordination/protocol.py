@@ -7,6 +7,7 @@ holds only a hash of the secret, so no other client can renew or release those l
 from __future__ import annotations
 
 import hashlib
+import re
 from enum import StrEnum
 from typing import Annotated
 
@@ -23,6 +24,9 @@ BATCH_MAX = 1000
 """Leases in one call."""
 WAIT_S = 30.0
 """``lease.wait`` is answered after this long, even if nothing has happened."""
+
+# Not str.isprintable(): it rejects the spaces and joiners of many scripts, and differs between Python versions.
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 TtlMs = Annotated[int, Meta(ge=TTL_MIN_S * 1000, le=TTL_MAX_S * 1000)]
@@ -83,6 +87,6 @@ def lease_number(key: bytes) -> int:
 
 def checked_name(what: str, name: object) -> str:
     """Raises :class:`CommandInvalid` unless ``name`` can name a scope or a holder."""
-    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
+    if not isinstance(name, str) or _CONTROL.search(name) or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
         raise CommandInvalid(f"a {what} is a printable string of 1 to {NAME_BYTES_MAX} bytes, not {name!r:.60}")
     return name if type(name) is str else str.__str__(name)  # The plain value of, say, an enum member.

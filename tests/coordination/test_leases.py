@@ -9,6 +9,7 @@ import pytest
 from fencepost import Busy, CommandInvalid, LeaseLost, NotLeader, ScopeHeld, TooLarge, WrongState
 from fencepost.jepsen.sim.holders import HolderProcess
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
+from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
@@ -25,6 +26,13 @@ def world():
         world.start_all()
         world.elect()
         yield world
+
+
+@pytest.fixture
+def warnings(world):
+    events = []
+    with logging_to(lambda _, fields: events.append(fields["event"])):
+        yield events
 
 
 class Worker:
@@ -176,6 +184,51 @@ def test_a_contender_that_gives_up_leaves_the_queue(world):
     with pytest.raises(ScopeHeld):
         result(world, impatient.task)
     assert ask(world, "scope.get", scope="s")["queue"] == []
+
+
+def test_a_request_that_is_overtaken_by_its_withdrawal_leaves_no_lease(world):
+    process = HolderProcess(world, "h")
+    delays = iter([SECOND])
+    process.latency_ns = lambda: next(delays, MILLISECOND)
+    Worker(world, process=process, ttl_s=600).task.cancel()
+    world.run_for(2 * SECOND)
+    assert (world.leader().leases.counts["granted"], ask(world, "scope.get", scope="s")["state"]) == (1, "free")
+
+
+def test_a_release_during_an_outage_is_delivered_afterwards_and_warns_once(world, warnings):
+    worker = Worker(world, ttl_s=600)
+    world.clients_cut.update(dict.fromkeys(world.names))
+    worker.finish.set()
+    result(world, worker.task)
+    world.run_for(7 * SECOND)
+    world.clients_cut.clear()
+    world.run_for(4 * SECOND)
+    assert ask(world, "scope.get", scope="s")["state"] == "free"
+    assert warnings == ["lease call failed, retrying"]
+
+
+def test_only_a_task_that_waits_for_its_own_scope_is_warned(world, warnings):
+    process = HolderProcess(world, "h")
+
+    async def nested():
+        async with process.lead("s"), process.lead("t"), process.lead("s"):
+            pass
+
+    first = Worker(world, process=process)
+    task = process.spawn(nested())
+    world.run_for(MOMENT)
+    assert warnings == []
+    first.finish.set()
+    world.run_for(MOMENT)
+    assert ["not reentrant" in each for each in warnings] == [True]
+    task.cancel()
+    world.run_until(task.done)
+    assert process.session._held == {}
+
+
+def test_names_may_have_the_spaces_and_joiners_of_any_script(world):
+    for name in ("山田\u3000太郎", "پیش\u200cنویس", "n°\xa07", "\U0001fae9"):
+        assert Worker(world, name, name).leader.scope == ask(world, "scope.get", scope=name)["holder"] == name
 
 
 def test_a_new_leader_gives_every_lease_its_full_time(world):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -79,7 +80,7 @@ async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thre
 @pytest.mark.parametrize(
     "options",
     [
-        *({"scope": scope} for scope in ("", "a\n", "é" * 101, "\ud800", 7, [])),
+        *({"scope": scope} for scope in ("", "a\n", "é" * 101, "\ud800", "\x9b", "\u202e", 7, [])),
         *({"ttl_s": ttl_s} for ttl_s in (0.99, 3601, float("nan"), "10s")),
         *({"margin_s": 0}, {"margin_s": 5.1}, {"timeout_s": -1}, {"holder": "\x1b[2J"}),
     ],
@@ -131,8 +132,13 @@ async def test_scopes_need_the_feature_level_and_a_matching_role(tmp_path):
 
 @pytest.mark.endure
 def test_the_benchmark_reports_its_three_figures(tmp_path):
-    sizes = "--leases 1100 --ttl 10 --contenders 100 --seconds 0.2 --rounds 1"
-    run("benchmarks.leases", *sizes.split(), "--json", str(tmp_path / "report.json"))
-    report = json.loads((tmp_path / "report.json").read_text())
+    def part(name):
+        sizes = "--leases 1100 --ttl 10 --contenders 100 --seconds 0.2 --rounds 1"
+        run("benchmarks.leases", *sizes.split(), "--only", name, "--json", str(tmp_path / name))
+        return json.loads((tmp_path / name).read_text())
+
+    with ThreadPoolExecutor() as threads:  # The survival run mostly waits.
+        survival, others = threads.map(part, ("survival", "herd,rate"))
+    report = survival | others
     assert (report["survival"]["lost"], report["herd"]["woken"]) == (0, 1)
     assert min(report["rate"].values()) > 0

@@ -68,6 +68,8 @@ def _check_seconds(name: str, value: object, low: float, high: float) -> None:
 class Claim:
     terms: Terms
     number: int
+    owner: object = None
+    """The task or thread that asked for it."""
     queued: bool = False
     """The leader has confirmed that the lease exists."""
     has_news: bool = False

@@ -115,9 +115,9 @@ class Campaign:
         self._timeout_s = answer_timeout_s if terms.timeout_s == 0 else terms.timeout_s
         self._task: asyncio.Task[Any] | None = None
 
-    async def acquire(self) -> Leader:
+    async def acquire(self, owner: object = None) -> Leader:
         session, terms = self._session(), self._terms
-        claim = session.request(terms)
+        claim = session.request(terms, owner)
         try:
             async with nullcontext() if self._timeout_s is None else asyncio.timeout(self._timeout_s):
                 while True:
@@ -130,7 +130,7 @@ class Campaign:
                     if terms.timeout_s == 0 and not claim.queued:
                         raise self._held()
                     await session.release(claim)  # It expired before it was used: queue again.
-                    claim = session.request(terms)
+                    claim = session.request(terms, owner)
         except BaseException as error:
             failure = session.failure
             await session.release(claim)
@@ -151,7 +151,7 @@ class Campaign:
             raise RuntimeError("call lead() once for each async with")
         task = self._task = asyncio.current_task()
         assert task is not None
-        self._leader = await self.acquire()
+        self._leader = await self.acquire(task)
         self._cancelling, self._cancelled = task.cancelling(), False
         self._leader._claim.on_lost = self._cancel_body
         return self._leader

@@ -27,7 +27,7 @@ _LOG = get_logger("fencepost.client")
 ATTEMPT_S = 3.0
 """An unanswered call is repeated after this long, and sooner for the keep-alive of a short lease."""
 RELEASE_NS = 3_000_000_000
-"""How long a release is retried. After that the lease is left to expire."""
+"""How long a holder waits for its release, which then continues in the background."""
 WITHDRAW_S = 0.5
 """How long a contender that gives up waits for that release, since its process may be about to exit."""
 CHECK_NS = 250_000_000
@@ -65,6 +65,8 @@ class Session:
         self._secret = secret
         self._last_number = 0
         self._claims: dict[int, Claim] = {}
+        self._held: dict[str, Claim] = {}
+        self._warned = False
         self._grants = _Lane(self._grant, 1.0)
         self._keep_alives = _Lane(self._keep_alive, 0.1)
         self._revokes = _Lane(self._revoke, 0.2)
@@ -73,12 +75,15 @@ class Session:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._listening = False
 
-    def request(self, terms: Terms) -> Claim:
+    def request(self, terms: Terms, owner: object = None) -> Claim:
         """The claim is notified when it has a token or is lost. It must be released in any case."""
         if self.closed:
             raise closed_error()
+        if owner and terms.timeout_s is None and (held := self._held.get(terms.scope)) and held.owner is owner:
+            # Not an error: a pool's thread may have acquired it for another request.
+            _LOG.warning("waiting for a scope that the caller holds: scopes are not reentrant", scope=terms.scope)
         self._last_number += 1
-        claim = self._claims[self._last_number] = Claim(terms, self._last_number)
+        claim = self._claims[self._last_number] = Claim(terms, self._last_number, owner)
         self._enqueue(self._grants, claim)
         return claim
 
@@ -87,8 +92,7 @@ class Session:
         self._lose(claim, "it was released")
         if self.closed or (claim.refusal is not None and not claim.queued):
             return
-        self._enqueue(self._revokes, claim)
-        self._schedule(claim, self.now_ns() + RELEASE_NS)
+        self._start_release(claim)
         await (claim.changed() if claim.token else asyncio.wait([claim.changed()], timeout=WITHDRAW_S))
 
     def close(self) -> list[asyncio.Task[None]]:
@@ -123,18 +127,20 @@ class Session:
 
     async def _drain(self, lane: _Lane) -> None:
         backoff = Backoff(self.randomness, most_s=lane.pause_max_s)
+        since_ns = self.now_ns()
         try:
             while lane.due:
                 try:
                     await lane.send(list(islice(lane.due, BATCH_MAX)))
                 except FencepostError as error:
-                    if self.failure is None:
-                        log = _LOG.warning if isinstance(error, NoEndpoint) else _LOG.info
-                        log("lease call failed, retrying", code=error.code, reason=error.message)
+                    outage = isinstance(error, NoEndpoint) or self.now_ns() - since_ns >= ATTEMPT_S * 1e9
+                    if outage and not self._warned:
+                        self._warned = True
+                        _LOG.warning("lease call failed, retrying", code=error.code, reason=error.message)
                     self.failure = error
                     await asyncio.sleep(backoff.next_s())
                 else:
-                    self.failure = None
+                    self.failure, self._warned, since_ns = None, False, self.now_ns()
                     backoff.reset()
         finally:
             lane.running = False
@@ -154,6 +160,9 @@ class Session:
             elif claims:
                 self._refuse(claims[0], error)
             return
+        for claim in claims:
+            if claim.lost:  # It was withdrawn meanwhile, and that call may have arrived first.
+                self._start_release(Claim(claim.terms, claim.number, queued=True))
         self._confirm(claims, reply, sent_ns)
         for claim in claims:
             self._grants.due.pop(claim, None)
@@ -234,6 +243,7 @@ class Session:
             # A grant that arrives late is not used until a renewal has confirmed it.
             if token and not claim.token and now < claim.jeopardy_ns:
                 claim.token, claim.checkpoint = token, checkpoint
+                self._held[claim.terms.scope] = claim
                 claim.notify()
 
     def _renewed(self, claim: Claim, sent_ns: int) -> None:
@@ -255,9 +265,15 @@ class Session:
             self._timetable.discard(claim)
             self._grants.due.pop(claim, None)
             self._keep_alives.due.pop(claim, None)
+            if self._held.get(claim.terms.scope) is claim:
+                del self._held[claim.terms.scope]
             if claim.on_lost is not None:
                 claim.on_lost()
         claim.notify()
+
+    def _start_release(self, claim: Claim) -> None:
+        self._enqueue(self._revokes, claim)
+        self._schedule(claim, self.now_ns() + RELEASE_NS)
 
     def _released(self, claim: Claim) -> None:
         self._revokes.due.pop(claim, None)
@@ -276,7 +292,9 @@ class Session:
         now = self.now_ns()
         for claim in self._timetable.take_due(now, BATCH_MAX):
             if claim in self._revokes.due:
-                self._released(claim)
+                claim.notify()
+                if not claim.queued:  # Otherwise attempts during an outage would accumulate without limit.
+                    self._released(claim)
             elif claim.token and claim.state(now) is LeaseState.LOST:
                 self._lose(claim, claim.lost)
             else:

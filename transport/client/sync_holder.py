@@ -57,11 +57,11 @@ class SyncLeader(Holding):
 
 @contextmanager
 def lead_blocking(campaign: Campaign, submit: Submit) -> Iterator[SyncLeader]:
-    pid = os.getpid()
+    pid, thread = os.getpid(), threading.current_thread()
     acquiring: list[asyncio.Task[Leader]] = []
 
     async def acquire() -> SyncLeader:
-        acquiring.append(asyncio.create_task(campaign.acquire()))
+        acquiring.append(asyncio.create_task(campaign.acquire(thread)))
         return SyncLeader(await acquiring[0], submit)
 
     async def release() -> None:
