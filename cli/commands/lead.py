@@ -17,6 +17,7 @@ from ...raft.core.errors import LeaseLost
 from ...resources.common.settings import DURATION
 from ..app import Session, Signalled, UsageProblem, subcommand, typed_arguments
 from ..leading.child import Child, NotStarted
+from ..leading.terminal import in_foreground
 from ..leading.watchdog import signal_group
 from .parameters import SettingType
 
@@ -81,6 +82,8 @@ class _Campaign:
         timeout_s = settings.timeout_s(0) if settings.sources.get("timeout", "").startswith("flag") else None
         if render.machine:
             self._session.log_to_stderr("warning")
+        if wait and os.environ.get("FENCEPOST_FENCING_SCOPE") == scope:
+            render.warning(f"a parent of this process acquired {scope!r}, and scopes are not reentrant")
         self._forward_signals()
         try:
             _check_program(self._command[0])
@@ -106,6 +109,17 @@ class _Campaign:
             if not self._ended_by:
                 raise
             raise Signalled(self._ended_by) from None
+        finally:
+            self._pass_on_interrupt()
+
+    def _pass_on_interrupt(self) -> None:
+        """A shell abandons its script at Ctrl-C only if it gets SIGINT too, and its command dies of that signal."""
+        child, received = self._child, self._ended_by == signal.SIGINT
+        if child and child.process and child.process.returncode != -signal.SIGINT:
+            return
+        if (received and in_foreground()) or (child and child.had_terminal):
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+            os.kill(os.getpid() if received else 0, signal.SIGINT)
 
     def _forward_signals(self) -> None:
         task = asyncio.current_task()
@@ -115,7 +129,8 @@ class _Campaign:
             process = self._child.process if self._child else None
             if number in _ENDING or (number == signal.SIGHUP and not process):
                 self._ended_by = number
-            if process:
+            if self._child and process:
+                self._child.watch_descendants()
                 signal_group(process.pid, number)
                 if number in _ENDING:
                     signal_group(process.pid, signal.SIGCONT)

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from ...raft.core.errors import FencepostError, LeaseLost
 from ...runtime.guards.tokens import VARIABLES, token_fields
 from . import watchdog
-from .terminal import child_stopped, move_terminal, offer_terminal
-from .watchdog import POLL_S, now_s, signal_group
+from .terminal import child_stopped, offer_terminal, reclaim_terminal
+from .watchdog import POLL_S, descendant_groups, now_s, signal_group
 
 if TYPE_CHECKING:
     from ...transport.client.holder import Leader
@@ -40,7 +42,9 @@ class Child:
         self._leader = leader
         self._grace_s = leader.margin_s * GRACE_SHARE
         self._deadline = 0.0
+        self._orders: IO[bytes] | None = None
         self.process: subprocess.Popen[bytes] | None = None
+        self.had_terminal = False
 
     async def run(self) -> int:
         """The command's exit code. However this ends, the whole group has ended or been sent SIGKILL.
@@ -51,15 +55,15 @@ class Child:
         pipe = subprocess.PIPE
         with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as dog:  # noqa: ASYNC220 - brief
             assert dog.stdin and dog.stdout  # noqa: PT018 - for the type checker
-            orders = dog.stdin.fileno()
+            self._orders, orders = dog.stdin, dog.stdin.fileno()
             os.set_blocking(orders, False)
             try:
                 if await asyncio.to_thread(dog.stdout.readline):
                     await self._leader.ready()
-                    self._extend(orders)
-                    self._start(orders)
+                    self._extend()
+                    self._start(self._command, orders)
                     while self._is_running() and dog.poll() is None:
-                        self._extend(orders)
+                        self._extend()
                         await asyncio.sleep(POLL_S)
             finally:
                 dog.stdin.close()
@@ -71,17 +75,26 @@ class Child:
         code = self.process.returncode
         return 128 - code if code < 0 else code
 
-    def _extend(self, orders: int) -> None:
+    def watch_descendants(self) -> None:
+        """Call before a signal that may end the command: its orphans could not be traced to it afterwards."""
+        for group in descendant_groups({self.process.pid}) if self.process else ():
+            self._order(b"group %d\n" % group)
+
+    def _order(self, line: bytes) -> None:
+        if self._orders and not self._orders.closed:
+            with contextlib.suppress(BrokenPipeError):
+                self._orders.write(line)
+
+    def _extend(self) -> None:
         now, remaining = now_s(), self._leader.remaining_s  # In this order, a pause makes the deadline earlier.
         if remaining > 0 and now + remaining > self._deadline + 0.01:
             self._deadline = now + remaining
-            with contextlib.suppress(BlockingIOError, BrokenPipeError):
-                os.write(orders, b"deadline %f\n" % self._deadline)
+            self._order(b"deadline %f\n" % self._deadline)
 
-    def _start(self, orders: int) -> None:
+    def _start(self, command: Sequence[str], orders: int) -> None:
         try:
             self.process = subprocess.Popen(
-                self._command,
+                command,
                 env=os.environ | dict(zip(VARIABLES, token_fields(self._leader.token), strict=True)),
                 close_fds=False,  # Descriptors from the caller's shell are meant for the command.
                 process_group=0,
@@ -89,8 +102,12 @@ class Child:
                 preexec_fn=lambda: os.write(orders, b"group %d\n" % os.getpid()),
             )
         except OSError as error:
-            raise NotStarted(self._command[0], error) from error
-        offer_terminal(self.process.pid)
+            if error.errno != errno.ENOEXEC:
+                raise NotStarted(command[0], error) from error
+            # A script without a #! line, which execvp() and cron give to the shell.
+            self._start(["/bin/sh", shutil.which(command[0]) or command[0], *command[1:]], orders)
+        else:
+            offer_terminal(self.process.pid)
 
     def _is_running(self, options: int = os.WUNTRACED) -> bool:
         """Reaps the whole group: as process 1 of a container, this process inherits its orphans."""
@@ -122,6 +139,6 @@ class Child:
         if self.process:
             if dog.returncode not in (0, watchdog.EXPIRED):
                 signal_group(self.process.pid, signal.SIGKILL)
-            move_terminal(self.process.pid, os.getpgrp())
+            self.had_terminal = reclaim_terminal(self.process.pid)
         if cancelled:
             raise cancelled

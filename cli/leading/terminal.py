@@ -9,12 +9,12 @@ import signal
 from .watchdog import signal_group
 
 
-def move_terminal(owner: int, to: int) -> bool:
-    """Put the group ``to`` in the foreground, if there is a terminal and ``owner`` has it."""
+def _move_terminal(to: int, *owners: int) -> bool:
+    """Put the group ``to`` in the foreground, if there is a terminal and one of ``owners`` has it."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     try:
         with contextlib.suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
-            if os.tcgetpgrp(terminal.fileno()) in (owner, to):
+            if os.tcgetpgrp(terminal.fileno()) in owners:
                 os.tcsetpgrp(terminal.fileno(), to)
                 return True
         return False
@@ -25,18 +25,26 @@ def move_terminal(owner: int, to: int) -> bool:
 def offer_terminal(group: int) -> None:
     """In a pipeline another program may need the terminal, so the child gets it only once it tries to use it."""
     if os.isatty(0) and os.isatty(1):
-        move_terminal(os.getpgrp(), group)
+        _move_terminal(group, os.getpgrp())
+
+
+def reclaim_terminal(group: int) -> bool:
+    """Returns whether the child had it."""
+    return _move_terminal(os.getpgrp(), group)
+
+
+def in_foreground() -> bool:
+    return reclaim_terminal(os.getpgrp())
 
 
 def child_stopped(group: int, number: int) -> None:
     """Give the child the terminal that it asks for, or else stop with it until the shell continues this job."""
-    own = os.getpgrp()
-    if number not in (signal.SIGTTIN, signal.SIGTTOU) or not move_terminal(own, group):
-        in_foreground = move_terminal(group, group) and move_terminal(group, own)
-        if number == signal.SIGSTOP and not in_foreground:
+    if number not in (signal.SIGTTIN, signal.SIGTTOU) or not _move_terminal(group, os.getpgrp(), group):
+        had_terminal = reclaim_terminal(group)
+        if number == signal.SIGSTOP and not had_terminal:
             return  # Whoever stopped it will continue it.
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
-        os.kill(0 if in_foreground else os.getpid(), signal.SIGTSTP)
+        os.kill(0 if had_terminal else os.getpid(), signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)
         offer_terminal(group)
     signal_group(group, signal.SIGCONT)

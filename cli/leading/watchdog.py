@@ -1,4 +1,4 @@
-"""A program that ends a process group at a deadline, even if the process that holds the lease is killed or stopped.
+"""A program that ends process groups at a deadline, even if the process that holds the lease is killed or stopped.
 
 It reads lines of ``deadline SECONDS`` and ``group PID``. At the deadline or the end of its input it sends SIGTERM, and
 SIGKILL after the grace period in its argument. It imports only the standard library.
@@ -7,6 +7,7 @@ SIGKILL after the grace period in its argument. It imports only the standard lib
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import select
 import signal
@@ -31,19 +32,44 @@ def signal_group(group: int, number: int) -> bool:
     return False
 
 
+def descendant_groups(groups: set[int]) -> set[int]:
+    """``groups`` and those that their members' descendants have started, as ``timeout`` does. Needs Linux's /proc."""
+    children: dict[int, list[tuple[int, int]]] = {}
+    found: list[tuple[int, int]] = []
+    for path in glob.glob("/proc/[0-9]*/stat") if groups and _has_own_proc() else ():
+        with contextlib.suppress(OSError, ValueError), open(path, "rb", buffering=0) as file:
+            parent, group = map(int, file.read().rpartition(b")")[2].split()[1:3])
+            (found if group in groups else children.setdefault(parent, [])).append((int(path.split("/")[2]), group))
+    for pid, _ in found:
+        found.extend(children.pop(pid, ()))
+    return groups | {group for pid, group in found if pid == group}
+
+
+def _has_own_proc() -> bool:
+    """The /proc of another PID namespace would name the wrong processes."""
+    return os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
+
+
+def _signal_all(groups: set[int], number: int) -> set[int]:
+    """Returns the groups that still exist."""
+    return {group for group in groups if signal_group(group, number)}
+
+
 def main(grace_s: float) -> int:
     # A service manager signals all of a service's processes at once.
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     with contextlib.suppress(BrokenPipeError):
         os.write(1, b"ready\n")
-    group, deadline = 0, 0.0
+    groups: set[int] = set()
+    deadline = 0.0
     with open(0, "rb", buffering=0) as lines:
         while True:
-            if select.select([lines], [], [], max(0, min(POLL_S, deadline - now_s())) if group else None)[0]:
+            groups = _signal_all(groups, 0)  # The number of an ended group may be reused.
+            if select.select([lines], [], [], max(0, min(POLL_S, deadline - now_s())) if groups else None)[0]:
                 match lines.readline().split():
                     case [b"group", value]:
-                        group = int(value)
+                        groups.add(int(value))
                     case [b"deadline", value]:
                         deadline = float(value)
                     case _:
@@ -51,11 +77,12 @@ def main(grace_s: float) -> int:
             elif now_s() >= deadline:
                 break
     ended = now_s()
-    if group and signal_group(group, signal.SIGTERM):
-        signal_group(group, signal.SIGCONT)
-        while signal_group(group, 0) and now_s() < min(ended, deadline) + grace_s:
-            time.sleep(0.01)
-        signal_group(group, signal.SIGKILL)
+    groups = _signal_all(descendant_groups(_signal_all(groups, 0)), signal.SIGTERM)
+    _signal_all(groups, signal.SIGCONT)
+    limit = min(ended, deadline) + grace_s - (now_s() - ended)  # Leaves time for the second search.
+    while (groups := _signal_all(groups, 0)) and now_s() < limit:
+        time.sleep(0.01)
+    _signal_all(descendant_groups(groups), signal.SIGKILL)
     return EXPIRED if ended >= deadline else 0
 
 

@@ -21,6 +21,7 @@ from .test_main import examples_of
 
 pytestmark = [pytest.mark.endure, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
+REPORT_STEP = "trap 'echo ended in step $step' EXIT"
 FOREVER = "tail -f /dev/null"
 # A shell that dies at SIGTERM, and its child that reports the signal and continues.
 STUBBORN = f"""sh -c 'trap "echo TERM" TERM; echo $$ $FENCEPOST_FENCING_TOKEN; while :; do {FOREVER} & wait; done'; :"""
@@ -87,11 +88,13 @@ def test_lock_passes_streams_token_and_exit_code_and_ends_what_is_left(launch, n
 
 
 def test_mistakes_leave_the_scope_free(node):
-    (node.folder / "garbage").touch(0o755)
+    for name, text in {"garbage": "#!./n1.toml", "no-shebang": "exit $1"}.items():
+        (node.folder / name).touch(0o755)
+        (node.folder / name).write_text(f"{text}\n")
     for arguments, code in {
         "lock b -- no-such-program": 127, "lead b -- ./n1.toml": 126, "lead b -- ./garbage": 126, "lock b": 2,
         "lock b grep -q x": 2, "lock -- true": 2, "lock -- echo true": 2, "lock b --ttl 1ms -- true": 2,
-        "scope resign b": 6,
+        "scope resign b": 6, "lock b -- ./no-shebang 9": 9,
     }.items():  # fmt: skip
         assert run(*arguments.split()).exit_code == code, arguments
     assert scope("b")["state"] == "free"
@@ -116,7 +119,7 @@ def test_signals_end_a_waiter_and_are_forwarded_by_a_holder_that_keeps_its_lease
 
 
 def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended(launch):
-    holder = launch("lock d --ttl 5s", STUBBORN)
+    holder = launch("lock d --ttl 5s", f"timeout 120 {STUBBORN}")  # timeout starts another process group.
     pid, token = words(holder)
     watcher = launch("scope watch d -o jsonl")
     assert json.loads("".join(words(watcher)))["token"] == token
@@ -125,6 +128,19 @@ def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended
     assert run("scope", "resign", "d").exit_code == 0
     assert words(successor) == [json.loads("".join(words(watcher)))["token"]] != [token]
     assert (words(holder), holder.wait(60)) == (["TERM"], 5)
+
+
+def test_a_forwarded_signal_leaves_no_orphan_in_another_group(launch):
+    wrapper = launch("lock j", f"timeout 120 sh -c 'echo $$; exec {FOREVER}'; :")
+    [pid] = words(wrapper)
+    wrapper.terminate()
+    assert wrapper.wait(60) == 143
+    until_gone(pid)
+
+
+def test_a_command_that_waits_for_its_own_scope_is_warned(launch):
+    outer = launch("lock h", shlex.join([*PROGRAM, "lock", "h", "--", "true"]))
+    read_until(outer.stderr.fileno(), "not reentrant")
 
 
 def test_the_command_ends_if_the_wrapper_is_stopped_or_killed(launch):
@@ -151,12 +167,23 @@ def test_the_command_ends_if_the_watchdog_is_killed(launch):
 @pytest.mark.parametrize("pipe", ["", "| cat"])
 def test_a_command_reads_the_terminal_and_obeys_job_control(pipe):
     lock = shlex.join([*PROGRAM, "lock", "g", "--ttl=60s", "--", "sed", "-u", "s/^/got /"])
-    script = f"set -mo pipefail; trap : INT; {lock} {pipe}; echo suspended; fg; echo status $?"
+    script = f"set -mo pipefail; {REPORT_STEP}; {lock} {pipe}; echo suspended; step=1; fg; step=2"
+    converse(script, ("a\n", "got a"), ("\x1a", "suspended"), ("b\n", "got b"), ("\x03", "ended in step 1"))
+
+
+def test_ctrl_c_also_ends_the_calling_script():
+    lock = shlex.join([*PROGRAM, "lock", "i", "--ttl=60s", "--", "sed", "-u", "s/^/got /"])
+    script = f"{REPORT_STEP}; step=1; {lock}; step=2"
+    converse(script, ("a\n", "got a"), ("\x03", "ended in step 1"))
+    assert scope("i")["state"] == "free"
+
+
+def converse(script, *steps):
     terminal, child = os.openpty()
     with subprocess.Popen(["bash", "-c", script], preexec_fn=lambda: os.login_tty(child), env=environment()):
         os.close(child)
         try:
-            for typed, shown in (("a\n", "got a"), ("\x1a", "suspended"), ("b\n", "got b"), ("\x03", "status 130")):
+            for typed, shown in steps:
                 os.write(terminal, typed.encode())
                 read_until(terminal, shown)
         finally:
