@@ -35,7 +35,7 @@ from fencepost.resources.http.adapter import HttpEffect, HttpResource
 from fencepost.resources.http.proxied import ProxyLink
 from fencepost.runtime.proxy.settings import load_proxy
 
-from ..cli.running import start
+from ..cli.running import fork, start
 from ..core.planting import planted
 from ..resources.subjects import attempt
 from ..servers.http_api import HttpApi, http_api, http_api_server
@@ -53,7 +53,7 @@ class Proxy:
         self.folder = folder
         self.api = api
         self.port = free_port()
-        self.process: Popen[bytes] | None = None
+        self.process = None
         self.client = httpx.AsyncClient(base_url=self.url, trust_env=False, timeout=20)
 
     @property
@@ -70,16 +70,13 @@ class Proxy:
         return path
 
     def start(self, **settings: str) -> None:
-        self.process = start("proxy", "--config", str(self.write(**settings)))
+        self.process = fork("proxy", "--config", str(self.write(**settings)))
         eventually(lambda: reachable(self.port), within_s=30, what="the proxy answers")
 
     def kill(self) -> None:
         if self.process is not None:
             self.process.kill()
-            self.process.wait()
-            for stream in (self.process.stdin, self.process.stdout, self.process.stderr):
-                if stream is not None:
-                    stream.close()
+            self.process.join()
             self.process = None
 
     async def post(self, operation_id: str = "", term: int = 1, cents: int = 1, **order: Any) -> httpx.Response:
@@ -360,7 +357,7 @@ async def test_a_proxy_that_is_stopped_lets_what_is_under_way_be_answered(proxy:
     await asyncio.to_thread(proxy.held)
     process = proxy.process
     assert process is not None
-    process.send_signal(signal.SIGTERM)
+    process.terminate()
 
     async def turned_away() -> bool:
         return (await proxy.post("b")).status_code == 503
@@ -369,7 +366,8 @@ async def test_a_proxy_that_is_stopped_lets_what_is_under_way_be_answered(proxy:
     await eventually_async(turned_away, within_s=10, what="the proxy takes no more")
     proxy.go()
     assert (await held).status_code == 201
-    assert await asyncio.to_thread(process.wait, 10) == 0
+    await asyncio.to_thread(process.join, 10)
+    assert process.exitcode == 0
     proxy.kill()
     proxy.start()
     assert (await proxy.status())["operations"]["doubt"] == 0
