@@ -59,7 +59,8 @@ SPECIFIED = {
     "check live", "check ready", "check lag", "check fences", "check quorum-critical", "cluster events",
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
-    "cert issue", "cert renew", "cert show",
+    "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
+    "cluster upgrade", "source init",
     "debug storage-workload", "debug storage-recover",
     "explain", "completion", "resource release",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
@@ -87,6 +88,9 @@ def scratch(path, tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.Monk
     endpoints = json.dumps(cluster.endpoints.split(","))
     (tmp_path / "fencepost.toml").write_text(f'[client]\nendpoints = {endpoints}\ncluster_id = "{CLUSTER}"\n')
     (tmp_path / "n1.toml").write_text(GOOD + LEDGER)
+    if "source" in path:
+        (tmp_path / "n1.toml").write_text(f'{GOOD}{LEDGER}\n[sources.shop]\nkind = "sqlite"\npath = "shop.db"\n')
+        (tmp_path / "shop.db").touch()
     if "debug" in path:
         with (tmp_path / "cut-off.acks").open("w") as acks:
             live_on(tmp_path / "cut-off", 7, 5, lambda line: print(line, file=acks), threaded=False)

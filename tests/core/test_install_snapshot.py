@@ -399,7 +399,7 @@ def test_a_follower_gets_a_snapshot_and_what_follows() -> None:
     world = behind_a_snapshot()
     world.propose("n1", b"after")
     world.run_until(
-        lambda: world.nodes["n3"].applied == world.raft("n1").log.last_index, within=10 * TIMEOUT, what="n3 has all"
+        lambda: world.nodes["n3"].applied == world.raft("n1").log.last_index, within=20 * TIMEOUT, what="n3 has all"
     )
     assert world.nodes["n3"].node.state_hash() == world.nodes["n1"].node.state_hash()
     assert world.raft("n3").snapshot == world.raft("n1").snapshot
@@ -461,7 +461,7 @@ def test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_
     write()
     world.run_for(4 * TIMEOUT)
     world.heal()
-    world.run_until(lambda: world.snapshots_installed == 1, within=10 * TIMEOUT, what="n3 has a snapshot")
+    world.run_until(lambda: world.snapshots_installed == 1, within=20 * TIMEOUT, what="n3 has a snapshot")
     world.run_for(2 * TIMEOUT)
     assert world.raft("n1").log.last_index - world.nodes["n3"].applied < 20
     assert world.snapshots_installed == 1

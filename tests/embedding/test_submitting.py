@@ -43,12 +43,9 @@ class OthersThatRefuse:
 
 async def proposed(second: FencepostError) -> Answer:
     raft = SimpleNamespace(role=Role.LEADER)
-    settings = SimpleNamespace(node=SimpleNamespace(client="127.0.0.1:1"), cluster=SimpleNamespace(id="c1"))
-    composed: Any = SimpleNamespace(loop=SimpleNamespace(raft=raft), configuration=settings)
+    composed: Any = SimpleNamespace(loop=SimpleNamespace(raft=raft), client=lambda: OthersThatRefuse(second))
     connection: Any = LeaderThatIsReplaced(raft)
     submissions = Submissions(composed, connection, asyncio.get_running_loop(), timeout_s=5.0)
-    others: Any = OthersThatRefuse(second)
-    submissions._client = others
     try:
         return await submissions.propose(b"x", "op-1", None)
     finally:
