@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from struct import Struct
 from typing import Any, NamedTuple
@@ -22,6 +23,7 @@ import google_crc32c
 import msgpack
 
 from ..raft.core.configuration import decode_configuration, encode_configuration
+from ..raft.core.contents import CATALOG_HEAD_BYTES, Contents, Volume, catalog_bytes, decode_catalog
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import (
     NotFound,
@@ -185,6 +187,22 @@ def backup_contents(disk: Disk, file: BackupFile) -> Iterator[bytes]:
         raise damaged(file.path, f"it is longer than its {snapshot.size_bytes} bytes of contents")
     if held is not None:
         yield held
+
+
+def verified_backup(disk: Disk, file: BackupFile) -> Contents:
+    """Verify the whole file. The volumes of the result read from it, since they need not fit in memory."""
+    for _ in backup_contents(disk, file):
+        pass
+
+    def read(start: int, offset: int, length: int) -> bytes:
+        return _read(disk, file.path, file.contents_at + start + offset, length)
+
+    end = catalog_bytes(read(0, 0, CATALOG_HEAD_BYTES))
+    volumes = [Volume(name) for name in decode_catalog(read(0, 0, end))]
+    for volume in volumes:
+        volume.read = partial(read, end)
+        end += volume.name.size
+    return Contents(volumes, (read(at, 0, READ_BYTES) for at in range(end, file.label.snapshot.size_bytes, READ_BYTES)))
 
 
 def _read(disk: Disk, path: Path, offset: int, length: int) -> bytes:
