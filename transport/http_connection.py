@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from http import HTTPStatus
 from math import inf
-from typing import TYPE_CHECKING, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope, Send
@@ -88,6 +88,8 @@ class _Wire:
 class HttpConnection(HttpToolsProtocol):
     """One connection. The application finds it in ``scope[CONNECTION]``."""
 
+    tasks: set[asyncio.Task[Any]]
+
     def __init__(self, port: HttpPort) -> None:
         super().__init__(port.config, port.state, {})
         self.app, self.logger, self.access_log = self._serve, _SILENT, False
@@ -97,6 +99,8 @@ class HttpConnection(HttpToolsProtocol):
         self.responded = False
         self.over: asyncio.Future[None] = self.loop.create_future()
         self.prepared: Callable[[bytes | None, bytes], bool] | None = None
+        self.on_lost: Callable[[], object] | None = None
+        """Called if the client disconnects before the current request is answered."""
         self._buffer = self._head = b""
         self._receiving = self._serving = self._chunked = self._keeps = False
         self._ending = self._paused = self._queued = self._eof = False
@@ -135,6 +139,8 @@ class HttpConnection(HttpToolsProtocol):
         super().connection_lost(exc)
         self.port.left(self)
         self.over.set_result(None)
+        if self.on_lost is not None:
+            self.on_lost()
 
     def data_received(self, data: bytes) -> None:
         if not self._ending:
@@ -312,7 +318,7 @@ class HttpConnection(HttpToolsProtocol):
 
     def _await_request(self) -> None:
         self._serving = self.responded = False
-        self._reads = 0
+        self._reads, self.on_lost = 0, None
         if self._ending:
             return
         self._expires = self.loop.time() + (REQUEST_TIMEOUT_S if self._buffer else IDLE_TIMEOUT_S)
@@ -367,6 +373,8 @@ class HttpConnection(HttpToolsProtocol):
         self.socket.abort()
 
     def sweep(self, now: float) -> None:
+        if self._eof and self.on_lost is not None:  # A client that has gone looks like one that is half-closed.
+            self._stalls = min(self._stalls, now + LINGER_S)
         if now >= self._expires and not self._ending and (self._buffer or self._receiving):
             self._reject(408, "the request did not arrive in time")
         elif now >= min(self._expires, self._stalls):

@@ -142,27 +142,36 @@ class _Frame:
         self.deadline = self._loop.time() + timeout_s
         self._late = f"it was not {wait.name.lower()} within {timeout_s:g} s"
         self._watch = partial(node.gate.watch, session.principal)
+        self._sent = self._abandoned = False
 
     def send(self) -> None:
         self._timer = self._loop.call_at(self.deadline, self._give_up, self._late)
         self._unwatch = self._watch(partial(self._give_up, "the credential was revoked meanwhile"))
         self._handler.submit(self, self.requests)
+        self._sent = True
+        self._deliver(())
+
+    def abandon(self, number: int, why: str = "the client has disconnected") -> None:
+        self._abandoned = True
+        self._deliver([(number, why)])
 
     def answer(self, answers: list[Answer]) -> None:
         # Not within the node's turn, where an exception would end the node.
         self._loop.call_soon(self._deliver, [(each.request_id, each) for each in answers])
 
     def _give_up(self, why: str) -> None:
-        self._handler.closed(self)
-        self._deliver([(number, why) for number in self.waiting])
+        for number in list(self.waiting):
+            self.abandon(number, why)
 
     def _deliver(self, answers: Sequence[tuple[int, Answer | str]]) -> None:
         for number, answer in answers:
             if answered := self.waiting.pop(number, None):
                 answered(answer)
-        if not self.waiting:
+        if self._sent and not self.waiting:
             self._timer.cancel()
             self._unwatch()
+            if self._abandoned:
+                self._handler.closed(self)
 
     def reply(self, request_id: int, body: Any) -> None:
         raise NotImplementedError
@@ -185,11 +194,20 @@ class Session:
     async def submit(self, command: Command, wait: Wait, timeout_s: float) -> Answer:
         """Raises what :meth:`Client.submit` raises."""
         first = _Reply()
-        deadline = self.start(command, wait, timeout_s, partial(first.reply, 0))
-        return await self.settle(command, wait, deadline, await first)
+        deadline, abandon = self.start(command, wait, timeout_s, partial(first.reply, 0))
+        try:
+            return await self.settle(command, wait, deadline, await first)
+        except asyncio.CancelledError:
+            abandon()
+            raise
 
-    def start(self, command: Command, wait: Wait, timeout_s: float, answered: Callable[[Answer | str], None]) -> float:
-        """Submit to this node, and return the deadline. ``answered`` later gets the answer, or why there is none."""
+    def start(
+        self, command: Command, wait: Wait, timeout_s: float, answered: Callable[[Answer | str], None]
+    ) -> tuple[float, Callable[[], None]]:
+        """Submit to this node. ``answered`` later gets the answer, or why there is none.
+
+        Returns the deadline, and a function that stops waiting.
+        """
         frames, key = self.backend.frames, (self.principal, self.host, wait, timeout_s)
         if (frame := frames.get(key)) is None:
             if not frames:
@@ -198,7 +216,7 @@ class Session:
         number = len(frame.requests)
         frame.requests.append(SubmitRequest(number, wait, encode(command)))
         frame.waiting[number] = answered
-        return frame.deadline
+        return frame.deadline, partial(frame.abandon, number)
 
     async def settle(self, command: Command, wait: Wait, deadline: float, answer: Answer | str) -> Answer:
         """Return or raise this node's answer if it is final, and otherwise the leader's."""

@@ -18,7 +18,7 @@ from ...raft.node.admin.queries import LIST_LIMIT_MAX
 from ...raft.outbox import codec
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.ports import Answer, Wait
-from ...transport.http_messages import JSON, idempotency_key
+from ...transport.http_messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id
 from .operations import (
     LINES,
@@ -187,6 +187,8 @@ async def submit_command(call: Call) -> Any:
     first = in_flight.setdefault(operation_id, (call.session, command))
     if first[1] is not command and query.wait is None and first == (call.session, command):
         raise Refusal(409, Busy.code, f"{operation_id!r} is in flight", "retry, or join it with ?wait=done", "retry")
+    if CONNECTION in call.scope and (task := asyncio.current_task()):
+        call.scope[CONNECTION].on_lost = task.cancel
     try:
         answer = await call.session.submit(command, WAITS[query.wait], seconds(query.timeout))
     except FencepostError as error:

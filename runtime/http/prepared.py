@@ -6,6 +6,8 @@ and authenticated, so only its key and body are read. The gate still authorizes 
 
 from __future__ import annotations
 
+import asyncio
+
 from ...raft.core.errors import FencepostError
 from ...raft.node.admin.calls import request_failure
 from ...raft.ports import Answer, AnswerStatus
@@ -34,32 +36,39 @@ class PreparedSubmission:
         backend.requests += 1
         backend.in_flight[command.operation_id] = (self._session, command)
         self._command = command
-        self._deadline = self._session.start(command, self._wait, self._timeout_s, self._answered)
+        self._deadline, self._connection.on_lost = self._session.start(
+            command, self._wait, self._timeout_s, self._answered
+        )
         return True
 
     def _answered(self, answer: Answer | str) -> None:
-        loop, tasks = self._connection.loop, self._connection.tasks
+        connection = self._connection
         if isinstance(answer, Answer) and answer.status == AnswerStatus.DONE:
             self._succeed(answer)
         else:
-            tasks.add(task := loop.create_task(self._settle(answer)))
-            task.add_done_callback(tasks.discard)
+            task = connection.loop.create_task(self._session.settle(self._command, self._wait, self._deadline, answer))
+            task.add_done_callback(self._settled)
+            connection.tasks.add(task)
+            connection.on_lost = task.cancel
 
-    async def _settle(self, first: Answer | str) -> None:
-        try:
-            answer = await self._session.settle(self._command, self._wait, self._deadline, first)
-        except Exception as error:  # Even a bug must end in a response.
+    def _settled(self, task: asyncio.Task[Answer]) -> None:
+        self._connection.tasks.discard(task)
+        if task.cancelled():
+            self._release()
+        elif error := task.exception():
             problem = error_answer(request_failure("submit", error), id=self._command.operation_id)
             self._connection.prepared = None
             self._respond(problem.status, problem.raw_headers(), problem.body)
         else:
-            self._succeed(answer)
+            self._succeed(task.result())
+
+    def _release(self) -> None:
+        self._backend.requests -= 1
+        del self._backend.in_flight[self._command.operation_id]
 
     def _succeed(self, answer: Answer) -> None:
         self._respond(*submitted("", self._command, answer).encoded())
 
     def _respond(self, status: int, headers: list[tuple[bytes, bytes]], body: bytes) -> None:
-        backend = self._backend
-        backend.requests -= 1
-        del backend.in_flight[self._command.operation_id]
-        self._connection.respond(status, headers + backend.responding(status), body)
+        self._release()
+        self._connection.respond(status, headers + self._backend.responding(status), body)

@@ -10,6 +10,7 @@ import pytest_asyncio
 
 from fencepost import Command, Wait
 from fencepost.runtime.http import backend, commands
+from fencepost.transport import http_connection
 
 from ..own_network import in_own_network
 from ..waiting import eventually_async
@@ -64,6 +65,28 @@ async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
     assert (await http.post("/v1/commands/b/cancel")).json()["did"] == "cancelled"
     assert [each.json()["state"] for each in await waiting] == ["cancelled"] * 2
     assert not http.node.service._done_waiters
+
+
+async def test_a_client_that_disconnects_frees_its_request(http, monkeypatch):
+    monkeypatch.setattr(http_connection, "LINGER_S", 0)
+    state = http.node.gateway.app._backend
+
+    async def freed():
+        for connection in list(http.node.gateway.open):
+            connection.sweep(connection.loop.time())
+        return not (state.requests or state.in_flight or http.node.service._done_waiters)
+
+    for key in ("first", "prepared"):
+        async with http.cluster.http("n1") as leaving:
+            if key == "prepared":
+                await submit(leaving, "a", wait="done", timeout="10m")
+            waiting = asyncio.create_task(submit(leaving, key, WAITS, wait="done", timeout="10m"))
+            await reaches(http, key, "committed")
+            assert not await freed()
+            waiting.cancel()
+            await asyncio.wait([waiting])
+        await eventually_async(freed, within_s=20, what="the end of the request")
+        assert (await submit(http, key, WAITS)).json()["replayed"]
 
 
 async def test_values_and_ids_come_back_exactly(http):

@@ -8,6 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from fencepost.runtime.authority import describe
 
 from ..cluster.test_tls import command
+from ..own_network import in_own_network
 from .world import CREDIT, JSON, HttpCluster, single_node, submit
 
 
@@ -30,7 +31,9 @@ async def test_a_proxys_password_and_a_byte_order_mark_are_ignored(tmp_path):
 
 
 @pytest.mark.endure
-async def test_a_plain_node_beyond_loopback_warns_and_forwards_a_token(tmp_path):
+async def test_a_plain_node_beyond_loopback_warns_and_forwards_a_token(request, tmp_path):
+    if not in_own_network(request):
+        return
     async with HttpCluster(tmp_path, nodes=["n1", "n2"]) as cluster:
         for node, more in (("n1", ""), ("n2", "insecure = true\n")):
             file = tmp_path / f"{node}.toml"
