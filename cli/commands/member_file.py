@@ -13,7 +13,14 @@ import click
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.common.settings import parse_address, read_file_text
-from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, node_tables, tls_like, write_new
+from ...runtime.cluster_files import (
+    CLIENT_PORT_OFFSET,
+    HTTP_PORT_OFFSET,
+    client_address,
+    node_tables,
+    tls_like,
+    write_new,
+)
 from ...runtime.config import NodeConfiguration
 from ...runtime.config_file import load
 from ...transport.address import dialable
@@ -63,6 +70,10 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
     if address == clients:
         raise UsageProblem(f"{address} cannot serve both peers and clients; nothing was written")
     reached = {each: at for each, at in peers.items() if at}
+    http = ""
+    with suppress(ValueError):
+        if example.tls.enabled and example.node.http == client_address(example.node.peer, HTTP_PORT_OFFSET):
+            http = client_address(address, HTTP_PORT_OFFSET)  # As cluster init --tls does.
     own = node_tables(
         example.cluster.id,
         node,
@@ -71,6 +82,7 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
         reached,
         join=True,
         incarnation=incarnation,
+        http="" if http == clients else http,
         insecure=example.node.insecure,
     )
     tls, certificates, issue = tls_like(example.tls, node, (address, clients), out.parent)

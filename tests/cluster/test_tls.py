@@ -9,7 +9,7 @@ import pytest
 from fencepost import Client, Credentials, HandshakeRefused, SyncClient
 from fencepost.raft.core.messages import AppendEntries
 from fencepost.runtime.authority import describe
-from fencepost.runtime.cluster_files import tls_table
+from fencepost.runtime.cluster_files import client_address, tls_table
 from fencepost.transport.address import parse_address
 from fencepost.transport.codec import encode_hello, encode_message
 from fencepost.transport.handshake import LocalNode, hello_to_peer
@@ -128,6 +128,10 @@ async def test_a_cluster_grows_replaces_its_authority_and_is_restored(make_clust
     for name in ("n2.toml", "tls/n2.crt", "tls/n2.key"):
         (folder / name).unlink()
     await command(cluster, f"member config n2 {address} --like {folder}/n1.toml --out {folder}/n2.toml")
+    web = f'[node]\nhttp = "{client_address(cluster.peers["n1"], 200)}"'
+    (folder / "web.toml").write_text((folder / "n1.toml").read_text().replace("[node]", web))
+    await command(cluster, f"member config n2 127.0.0.1:1 --like {folder}/web.toml --out {folder}/unused.toml")
+    assert 'http = "127.0.0.1:201"' in (folder / "unused.toml").read_text()
     cluster.start("n2")
     await command(cluster, f"member add n2 {address}")
 
