@@ -7,7 +7,9 @@ from enum import IntEnum
 from typing import Any
 
 from msgspec import to_builtins
+from msgspec.structs import asdict
 
+from ..raft.coordination import codec as coordination
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
@@ -40,6 +42,8 @@ def _content(entry: Entry) -> dict[str, Any]:
             return {"type": "configuration", **configuration_json(decode_configuration(entry.data))}
         if entry.kind == EntryKind.CLUSTER:
             return {name: value for name, value in to_builtins(decode_change(entry)).items() if name != "sha256"}
+        if entry.kind == EntryKind.COORDINATION:
+            return _lease(coordination.decode(entry))
         if entry.kind == EntryKind.OUTBOX:
             return _outbox(entry.data)
     except UnknownEntry as error:
@@ -49,6 +53,13 @@ def _content(entry: Entry) -> dict[str, Any]:
     if entry.kind == EntryKind.NO_OP:
         return {"type": "no-op"}
     return {"type": "unknown", "unknown": f"entries of kind {entry.kind} need a newer version"}
+
+
+def _lease(change: coordination.Change) -> dict[str, Any]:
+    body = asdict(change) | {"key": change.key.hex()}
+    if "data" in body:
+        body["checkpoint_bytes"] = len(body.pop("data"))
+    return {"type": f"lease.{type(change).__name__.lower()}", **body}
 
 
 def _outbox(data: bytes) -> dict[str, Any]:
@@ -112,6 +123,9 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "level" | "token.create" | "token.revoke" | "cert.revoke":
             return f"{content['type']} {content.get('level') or content.get('name') or content['serial']}"
+        case name if name.startswith("lease."):
+            request = f": {content['scope']} for {content['holder']}" if "scope" in content else ""
+            return f"{name} {content['key'][:8]}/{int(content['key'][-16:], 16)}{request}"
         case "tick":
             return "tick: advances cluster time"
         case "retention":
