@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
+from weakref import WeakSet
 
 from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, StorageError
@@ -69,6 +70,8 @@ class ClientService(LoopObserver):
         """Submissions refused because their id belongs to another command."""
         self._closed: set[Connection] = set()
         """Connections closed in this turn, whose waiters are still to be removed."""
+        self._gone: WeakSet[Connection] = WeakSet()
+        """All closed connections. Their submissions may still commit, and must then leave no waiter."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
 
@@ -137,6 +140,7 @@ class ClientService(LoopObserver):
 
     def closed(self, connection: Connection) -> None:
         self._answers.pop(connection, None)
+        self._gone.add(connection)
         if self._done_waiters:
             self._closed.add(connection)
             self._turn_or_flush()
@@ -269,8 +273,8 @@ class ClientService(LoopObserver):
             # A follower may be partitioned and never learn the outcome.
             self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
         elif wait == Wait.DONE and operation.state not in TERMINAL:
-            waiters = self._done_waiters.setdefault(operation.index, [])
-            waiters.append((connection, request_id, replayed))
+            if connection not in self._gone:
+                self._done_waiters.setdefault(operation.index, []).append((connection, request_id, replayed))
         else:
             self.queue(connection, _done_answer(request_id, operation, replayed))
 
