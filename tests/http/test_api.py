@@ -53,7 +53,7 @@ async def test_a_key_is_executed_once_whichever_way_it_is_sent(http):
 
 
 async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
-    late = await submit(http, "a", WAITS, wait="done", timeout="10ms")
+    late = await submit(http, "a", WAITS, wait="done", timeout="0.001ms")
     assert (*problem(late), late.json()["outcome"], late.json()["id"]) == (504, "OUTCOME_UNKNOWN", "unknown", "a")
     waiting = asyncio.gather(*(submit(http, "b", WAITS, wait="done") for _ in range(2)))
     await reaches(http, "b", "committed")

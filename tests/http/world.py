@@ -64,8 +64,10 @@ class HttpCluster(LocalCluster):
 @asynccontextmanager
 async def single_node(folder, **settings):
     """An HTTP client of a node in this process, with the attributes ``node`` and ``cluster``."""
-    async with HttpCluster(folder, nodes=["n1"], definitions=FAST, **settings) as cluster, cluster.http("n1") as http:
+    calm = FAST.replace("100ms", "30s")  # A disk that stalls for an election timeout deposes the leader.
+    async with HttpCluster(folder, nodes=["n1"], definitions=calm, **settings) as cluster, cluster.http("n1") as http:
         http.cluster, http.node = cluster, ComposedNode(load(folder / "n1.toml"))
+        http.node.raft.election_deadline = 0
         try:
             await http.node.start()
             await ready(http)
