@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass, field
 from enum import Enum
 
 from .entry import Snapshot
@@ -17,69 +18,45 @@ class ProgressState(Enum):
     """The follower needs compacted entries and is receiving a snapshot."""
 
 
+@dataclass(slots=True, eq=False)
 class Progress:
-    __slots__ = (
-        "asked",
-        "chunk_first_at",
-        "chunk_sent_at",
-        "commit_sent",
-        "contact_at",
-        "heard",
-        "in_flight",
-        "in_flight_bytes",
-        "lost_index",
-        "match_index",
-        "matched_at",
-        "next_index",
-        "probe_sent",
-        "promise",
-        "reading",
-        "sent_at",
-        "snapshot",
-        "snapshot_furthest",
-        "snapshot_moved_at",
-        "snapshot_offset",
-        "state",
-    )
-
-    def __init__(self, next_index: int, contact_at: int) -> None:
-        self.match_index = 0
-        self.matched_at = 0
-        """When that became known, nanoseconds."""
-        self.lost_index = 0
-        """``match_index`` before the follower was found to have lost entries; otherwise 0."""
-        self.asked = (0, 0)
-        """(index, send time) of the newest message whose rejection would prove that acknowledged entries were lost."""
-        self.next_index = next_index
-        self.state = ProgressState.PROBE
-        self.probe_sent = False
-        self.in_flight: deque[tuple[int, int]] = deque()
-        """(last index, payload bytes) of every message with entries that is not yet answered."""
-        self.in_flight_bytes = 0
-        self.reading = False
-        """Entries for it are being read from the disk: one reading at a time."""
-        self.contact_at = contact_at
-        """When the newest message that this follower has answered was *sent*, nanoseconds."""
-        self.heard = False
-        """It has answered something in this term."""
-        self.promise = 0
-        """``AppendEntriesResponse.promise`` of its newest answer; 0 before there is one."""
-        self.sent_at = 0
-        """When the last message was sent to it, nanoseconds."""
-        self.commit_sent = 0
-        """The highest commit index it has been told."""
-        self.snapshot: Snapshot | None = None
-        """What it is being sent, in SNAPSHOT."""
-        self.snapshot_offset = 0
-        """How much of it the follower has, bytes."""
-        self.snapshot_furthest = 0
-        """The highest offset reached. A corrupt transfer restarts from 0."""
-        self.snapshot_moved_at = 0
-        """When ``snapshot_furthest`` last advanced, nanoseconds."""
-        self.chunk_sent_at = 0
-        """When the part that is not yet answered was asked for, nanoseconds; 0 if there is none."""
-        self.chunk_first_at = 0
-        """When it was asked for the first time."""
+    next_index: int
+    contact_at: int
+    """When the newest message that this follower has answered was *sent*, nanoseconds."""
+    match_index: int = 0
+    matched_at: int = 0
+    """When that became known, nanoseconds."""
+    lost_index: int = 0
+    """``match_index`` before the follower was found to have lost entries; otherwise 0."""
+    asked: tuple[int, int] = (0, 0)
+    """(index, send time) of the newest message whose rejection would prove that acknowledged entries were lost."""
+    state: ProgressState = ProgressState.PROBE
+    probe_sent: bool = False
+    in_flight: deque[tuple[int, int]] = field(default_factory=deque)
+    """(last index, payload bytes) of every message with entries that is not yet answered."""
+    in_flight_bytes: int = 0
+    reading: bool = False
+    """Entries for it are being read from the disk: one reading at a time."""
+    heard: bool = False
+    """It has answered something in this term."""
+    promise: int = 0
+    """``AppendEntriesResponse.promise`` of its newest answer; 0 before there is one."""
+    sent_at: int = 0
+    """When the last message was sent to it, nanoseconds."""
+    commit_sent: int = 0
+    """The highest commit index it has been told."""
+    snapshot: Snapshot | None = None
+    """What it is being sent, in SNAPSHOT."""
+    snapshot_offset: int = 0
+    """How much of it the follower has, bytes."""
+    snapshot_furthest: int = 0
+    """The highest offset reached. A corrupt transfer restarts from 0."""
+    snapshot_moved_at: int = 0
+    """When ``snapshot_furthest`` last advanced, nanoseconds."""
+    chunk_sent_at: int = 0
+    """When the part that is not yet answered was asked for, nanoseconds; 0 if there is none."""
+    chunk_first_at: int = 0
+    """When it was asked for the first time."""
 
     def become_probe(self) -> None:
         """Whatever was in flight may be lost: start again after the last known match."""
