@@ -259,8 +259,8 @@ FAULTS = (
     Fault(
         "learners confirm reads",
         RaftState.note_contact,
-        "quorum_value(self.configuration, contacts)",
-        "sorted(contacts.values())[-2:][0]",
+        "= self.lease_contact = quorum_value(self.configuration, contacts)",
+        "= self.lease_contact = sorted(contacts.values())[-2:][0]",
         test_read_index.test_a_quorum_is_one_of_voters_and_of_both_halves,
     ),
     Fault(
