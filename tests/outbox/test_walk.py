@@ -142,7 +142,7 @@ class Walk:
         return OutcomeRow(index, attempt, verdict, b"", "why", self.time_ns + 50 if waits else 0)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[:8], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[8:])])
 def test_invariants_hold_after_every_entry(seed: int) -> None:
     walk = Walk(seed)
     for _ in range(STEPS):
