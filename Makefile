@@ -29,8 +29,9 @@ demo: $(VENV)/runtime.stamp
 	$(VENV)/bin/fencepost demo $(ARGS)
 
 # Four at a time: those with real processes wait more than they compute.
+# By default xdist would run their files, which have few tests, all at the end.
 test: $(VENV)/dev.stamp
-	$(VENV)/bin/pytest -n 4 --dist loadfile $(ARGS)
+	$(VENV)/bin/pytest -n 4 --dist loadfile --no-loadscope-reorder $(ARGS)
 
 # Caches are kept out of the tree, or not made, so that verifying leaves no trace.
 verify: $(VENV)/dev.stamp

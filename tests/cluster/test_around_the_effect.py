@@ -48,6 +48,7 @@ async def _state(cluster: LocalCluster, node: str, name: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.endure
 async def test_killed_around_the_external_call_s50(make_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
     """Before: it was never called. Inside: the database rolls back. After: it is done, but not in the log."""
     cluster = make_cluster(command=node_command(STOP_ONCE.format(folder=str(tmp_path))))

@@ -68,6 +68,7 @@ async def test_parent_and_child_get_their_own_answers_on_an_inherited_loop(envir
     assert await program.wait() == 0
 
 
+@pytest.mark.endure
 async def test_preloaded_gunicorn_workers_get_their_own_answers(environment, tmp_path):
     pytest.importorskip("gunicorn")
     (tmp_path / "web.py").write_text(WEB_APP)
