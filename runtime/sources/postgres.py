@@ -171,7 +171,7 @@ class PostgresTable:
         self._name = name
         bounds = PostgresBounds(statement_ns=STATEMENT_TIMEOUT_S * 10**9)
         self._connection = _Connection(name, url, schema="", lanes_ordered=False, bounds=bounds)
-        self._poll_s = poll_s
+        self.poll_s = poll_s
         self._notify = notify
         self._notified = asyncio.Event()
         self._idle: Session | None = None
@@ -233,7 +233,7 @@ class PostgresTable:
 
     async def wait(self, empty_reads: int) -> None:
         session = await self._connection.open()
-        delay_s = self._poll_s if self._idle is session else poll_delay_s(empty_reads, self._poll_s)
+        delay_s = self.poll_s if self._idle is session else poll_delay_s(empty_reads, self.poll_s)
         if self._notify and session.direct and self._idle is not session:
             delay_s = min(delay_s, _UNNOTIFIED_POLL_S)
             if self._quiet_reads >= _IDLE_AFTER_READS and await self._connection.fetch(_BECOME_IDLE):

@@ -28,7 +28,7 @@ _LOG = get_logger("fencepost.sources")
 RETRY_S = 0.5
 SURVEY_S = 1.0
 UNDELETED_MAX = 100_000
-_GATHER_PER_ROW_S, _GATHER_MAX_S = 0.003, 0.03
+_GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 
 @dataclass
@@ -111,7 +111,7 @@ class Relay:
             self._undeleted.add(row[:2])
         if not more:
             # The effects go before the delete, and the next batch grows, which leaves the writers more of the database.
-            await asyncio.sleep(min(len(rows) * _GATHER_PER_ROW_S, _GATHER_MAX_S))
+            await asyncio.sleep(min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s))
         done = [row for row in rows if row[:2] in self._undeleted]
         settled = await self._table.settle(done, outcome.refused) if done or outcome.refused else set()
         self._undeleted -= {row[:2] for row in done if row.id in settled}

@@ -92,7 +92,7 @@ class SqliteTable:
         self._connect = partial(_Connection, name, path, schema="", foreign_keys=True)
         self._connection = self._connect(busy_timeout_ms=_BUSY_TIMEOUT_MS)
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
-        self._poll_s = poll_s
+        self.poll_s = poll_s
         self._fingerprint: Any = None
         self._after = 0
 
@@ -167,7 +167,7 @@ class SqliteTable:
             return set()  # A writer has locked every row. Reads continue.
 
     async def wait(self, empty_reads: int) -> None:
-        await asyncio.sleep(poll_delay_s(empty_reads, self._poll_s))
+        await asyncio.sleep(poll_delay_s(empty_reads, self.poll_s))
 
     async def survey(self, paused: Collection[str]) -> Survey:
         def work(database: sqlite3.Connection) -> Survey:

@@ -87,6 +87,8 @@ class Table(Protocol):
     :func:`scope` of its lane is in ``paused``.
     """
 
+    poll_s: float
+
     async def create(self) -> None: ...
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
