@@ -37,7 +37,13 @@ _READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
     FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
 
 _LOCKED = "see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
-_NEXT_STEPS = {"55P03": _LOCKED, "57014": _LOCKED, "42501": "GRANT that privilege to the role in the url"}
+_NEXT_STEPS = {
+    "55P03": _LOCKED,
+    "57014": _LOCKED,
+    "42501": "GRANT that privilege to the role in the url",
+    "3F000": "create the schema, or correct search_path",
+    "42704": "if it is a parameter of the url, remove it: those of other drivers are taken for server settings",
+}
 
 COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
 """Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.node import service
 from fencepost.raft.outbox import state
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command
@@ -295,6 +296,16 @@ async def test_a_missing_table_is_reported_and_the_printed_migration_creates_it(
         shop.insert(1)
         assert (await asyncio.to_thread(run, *init)).exit_code == 0
         await until(lambda: shop.charged == [1])
+
+
+@only_postgres
+@pytest.mark.parametrize(("query", "advice"), [("search_path=nope", "create the schema"), ("schema=a", "remove it")])
+async def test_a_wrong_url_parameter_is_not_blamed_on_the_network(shop, query, advice):
+    shop.url += f"?{query}"
+    async with shop.table() as table:
+        with pytest.raises(ResourceUnavailable) as raised:
+            await table.create()
+    assert advice in raised.value.next_step
 
 
 @pytest.mark.parametrize(
