@@ -9,6 +9,7 @@ backlog  a node's memory while rows wait for a stalled resource, and the latency
 
 The job is one row into PostgreSQL. A rate runs from the first call until the last job has committed, and every
 run checks that each job has exactly one row. Latency runs from sending COMMIT to the commit of the job's row.
+Each system runs alone, on new tables: an idle listener would be woken by the other's notifications.
 """
 
 from __future__ import annotations
@@ -63,6 +64,21 @@ async def insert(connection, number):
     await connection.execute(sql, f'{{"number":{number}}}')
 
 
+@asynccontextmanager
+async def relayed(url, connections):
+    async with cluster(url, SOURCE.format(url=url)):
+        yield insert
+
+
+@asynccontextmanager
+async def submitted(url, connections):
+    ids = itertools.count()
+    async with cluster(url) as nodes, nodes.client() as client:
+        yield lambda connection, number: client.submit(
+            Command(f"job-{next(ids)}", "effects", "job", "", b'{"number":%d}' % number), wait=Wait.COMMITTED
+        )
+
+
 def with_order(enqueue):
     """Wrap ``enqueue`` in a transaction that returns the time of its COMMIT."""
 
@@ -102,7 +118,7 @@ class Bench:
         return [at.timestamp() for _, at in rows]
 
     async def rate(self, call):
-        await self.executed(await self.load(call, self.arguments.seconds / 10))  # Warm-up.
+        await self.executed(await self.load(call, self.arguments.seconds / 2))  # Until each connection has its plans.
         started = time.time()
         count = await self.load(call, self.arguments.seconds)
         return count / (max(await self.executed(count)) - started)
@@ -123,31 +139,31 @@ class Bench:
             spread, ratio = f"{min(figures):,.1f} to {max(figures):,.1f}", median(figures) / median(results[first])
             print(f"  {name:<14}{median(figures):>10,.1f}  {ratio:5.2f} x {first}  ({spread})", flush=True)
 
+    async def reset(self, change=""):
+        await self.database.execute(TABLES + SCHEMA + change)
+        for connection in self.connections:
+            await connection.reload_schema_state()
+
+    async def alone(self, measure, system, wrap=lambda call: call):
+        await self.reset()
+        async with system(self.url, self.connections) as enqueue:
+            await enqueue(self.database, 0)
+            await self.executed(1)
+            return await measure(wrap(enqueue))
+
     async def relay(self):
-        async with pgqueuer(self.url, self.connections) as enqueue, cluster(self.url, SOURCE.format(url=self.url)):
-            calls = {"pgqueuer": with_order(enqueue), "fencepost": with_order(insert)}
-            await self.compare(f"commit to effect, {CALLERS} writers, jobs/s", self.rate, calls)
-            await self.compare("commit to effect when idle, p50 ms", self.idle_ms, calls)
+        systems = {"pgqueuer": pgqueuer, "fencepost": relayed}
+        for title, measure in ((f"{CALLERS} writers, jobs/s", self.rate), ("idle, p50 ms", self.idle_ms)):
+            await self.compare(f"commit to effect, {title}", partial(self.alone, measure, wrap=with_order), systems)
 
     async def direct(self):
-        ids = itertools.count()
-        async with (
-            pgqueuer(self.url, self.connections) as enqueue,
-            dbos(self.url, self.connections) as workflow,
-            cluster(self.url) as nodes,
-            nodes.client() as client,
-        ):
-
-            def submit(connection, number):
-                command = Command(f"job-{next(ids)}", "effects", "job", "", b'{"number":%d}' % number)
-                return client.submit(command, wait=Wait.COMMITTED)
-
-            calls = {"pgqueuer": enqueue, "DBOS": workflow, "fencepost": submit}
-            await self.compare(f"direct submission to effect, {CALLERS} callers, jobs/s", self.rate, calls)
+        title = f"direct submission to effect, {CALLERS} callers, jobs/s"
+        systems = {"pgqueuer": pgqueuer, "DBOS": dbos, "fencepost": submitted}
+        await self.compare(title, partial(self.alone, self.rate), systems)
 
     async def notify(self):
         async def commits(change):
-            await self.database.execute(TABLES + SCHEMA + change)
+            await self.reset(change)
             started = time.monotonic()
             return await self.load(with_order(insert), self.arguments.seconds) / (time.monotonic() - started)
 
@@ -160,6 +176,7 @@ class Bench:
         fill = """INSERT INTO fencepost_outbox(resource, effect, lane, payload)
             SELECT 'stalled', 'job', n % 1000, json_build_object('number', n) FROM generate_series(1, $1) n"""
         print("backlog for a stalled resource")
+        await self.reset()
         async with cluster(self.url, (RESOURCE + SOURCE).format(name="stalled", url=self.url)) as nodes:
             for before, rows in itertools.pairwise((0, 0, self.arguments.rows // 10, self.arguments.rows)):
                 await self.database.execute(fill, rows - before)
@@ -172,12 +189,11 @@ class Bench:
 
 
 async def run(url, arguments):
-    for part in arguments.parts:
-        async with AsyncExitStack() as stack:
-            connections = [await asyncpg.connect(url) for _ in range(CALLERS)]
-            for connection in connections:
-                stack.push_async_callback(connection.close)
-            await connections[0].execute(TABLES + SCHEMA)
+    async with AsyncExitStack() as stack:
+        connections = [await asyncpg.connect(url) for _ in range(CALLERS)]
+        for connection in connections:
+            stack.push_async_callback(connection.close)
+        for part in arguments.parts:
             await getattr(Bench(url, connections, arguments), part)()
 
 
