@@ -21,9 +21,9 @@ from ...storage.backup_files import (
     BackupDraft,
     BackupFile,
     BackupLabel,
-    backup_contents,
     read_backup,
     refuse_existing,
+    verified_backup,
 )
 from ...storage.disk import RealDisk
 from ...storage.restoring import restore_directory, restored_configuration
@@ -180,7 +180,7 @@ _COLUMNS: Columns = [
 @click.argument("file", metavar="FILE", type=PATH)
 def inspect(session: Session, file: Path) -> None:
     found = read_backup(RealDisk(), file.absolute())
-    machine, application = read_contents(backup_contents(RealDisk(), found), found.label.snapshot.last_index)
+    machine, application = read_contents(verified_backup(RealDisk(), found), found.label.snapshot.last_index)
     commands = counts_of(machine)
     body = {**backup_json(found), "verified": True, "commands": commands, "state_machine": application.summary}
     columns: Columns = [
