@@ -15,10 +15,13 @@ import google_crc32c
 
 from ..raft.core.contents import REPAIR_VOLUME, Volume, VolumeName
 from ..raft.core.errors import StorageCorrupt
+from ..raft.logs import get_logger
 from .disk import Disk, write_fully
 from .failures import disk_failure
 from .formatting import names_in
 from .statefiles import TEMPORARY, create_anew
+
+_log = get_logger("fencepost.storage")
 
 SUFFIX = ".volume"
 
@@ -88,8 +91,12 @@ class VolumeFiles:
         """Delete the others. A deletion that a crash undoes is repeated next time."""
         needed = referenced | {volume.name for volume in self._in_use}
         self._verified &= needed
+        present = set(names_in(self._disk, self._folder))
+        # Otherwise the loss would show only at the next read or start, when the other copies may be gone too.
+        if missing := sorted(set(map(_file_name, self._verified)) - present):
+            _log.error("volumes_missing", count=len(missing), first=missing[0], next_step=REPAIR_VOLUME)
         try:
-            for name in sorted(set(names_in(self._disk, self._folder)) - set(map(_file_name, needed))):
+            for name in sorted(present - set(map(_file_name, needed))):
                 if name.endswith(SUFFIX):
                     self._disk.unlink(self._folder / name)
         except OSError as error:

@@ -2,6 +2,7 @@
 
 import google_crc32c
 import pytest
+from structlog.testing import capture_logs
 
 from fencepost.jepsen.sim.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
@@ -99,6 +100,19 @@ def test_a_damaged_volume_is_neither_opened_nor_sent_nor_saved(data):
     for use in (lambda: open_store(disk), lambda: send(store, open_store(SimDisk())), lambda: holds(store)):
         with pytest.raises(StorageCorrupt, match=path.name):
             use()
+
+
+def test_each_snapshot_reports_a_missing_volume_until_it_is_put_back():
+    disk, store = holding(1, 2, 3)
+    path = files(disk)[2]
+    disk.rename(path, path.with_suffix(".moved"))
+    with capture_logs() as lines:
+        store.write(label(60), state(2, 3))
+        store.write(label(70), state(2, 3))
+        disk.rename(path.with_suffix(".moved"), path)
+        store.write(label(80), state(2, 3))
+    assert [(line["event"], line["count"], line["first"]) for line in lines] == [("volumes_missing", 1, path.name)] * 2
+    assert holds(open_store(disk), 2, 3)
 
 
 def test_a_volume_is_deleted_once_no_snapshot_or_reader_needs_it():
