@@ -97,6 +97,8 @@ class RaftLoop:
         self._scheduled = False
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
+        self._current_at: int | None = None
+        """When a follower's state was last known to be current, before any postponed entries."""
         self._will_propose = False
         """A turn is running and has yet to look at the buffer."""
 
@@ -126,6 +128,8 @@ class RaftLoop:
 
     def stale_read_age_ns(self) -> int | None:
         """An upper bound on the age of the local state, or None if it is unknown."""
+        if self.executor.postponed and (current_at := self._current_at) is not None:
+            return self._clock.monotonic_ns() - current_at
         if self.applier.last_applied < self.raft.apply_reported:
             return None  # Still applying a backlog.
         return self.raft.stale_age(self._clock.monotonic_ns())
@@ -349,7 +353,7 @@ class RaftLoop:
         self._will_propose = True
         inbox, self._inbox = self._inbox, []
         buffer, raft = self._buffer, self.raft
-        step = raft.step
+        step, postponed = raft.step, self.executor.postponed
         for event in inbox:
             effects = step(event)
             if type(event) is Durable and event.sequence > self.executor.durable_sequence:
@@ -367,7 +371,12 @@ class RaftLoop:
             for proposal in buffer.take_clients():
                 proposal.sink.refused(proposal.keys, "BUSY", "")
         self.executor.release()
+        if postponed:
+            self.executor.apply_postponed()
         now = self._clock.monotonic_ns()
+        if not self.executor.postponed:
+            age_ns = self.stale_read_age_ns() if raft.role is Role.FOLLOWER else None
+            self._current_at = None if age_ns is None else now - age_ns
         if now >= self.cluster_time.poll_at:
             self.cluster_time.poll(now)
         for observer in self.executor.observers:

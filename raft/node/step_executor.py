@@ -28,6 +28,9 @@ from .waiters.transfers import Transfers
 
 _LOG = get_logger("fencepost.node")
 
+POSTPONE_FROM_ENTRIES = 16
+"""Applying this many entries would noticeably delay a follower's write, whose thread needs the GIL."""
+
 
 class Host(LoopHandle, Protocol):
     """The loop, and the I/O parts that are attached to it after construction."""
@@ -52,6 +55,8 @@ class StepExecutor:
         )
         self._held: deque[Send | ReadChunk] = deque()
         self.durable_sequence = 0
+        self.postponed = 0
+        """The index up to which the next turn applies, after it has sent its acknowledgements; 0 for none."""
         self.waiters = Waiters()
         self.reads = Reads()
         self.transfers = Transfers()
@@ -75,7 +80,9 @@ class StepExecutor:
             self._move_chunks(effects)
         if effects.restore is not None:
             self._restore(effects.restore)
-        if effects.apply_to:
+        if effects.apply_to and self._may_postpone(effects):
+            self.postponed = effects.apply_to
+        elif effects.apply_to:
             self._backlog.up_to(effects.apply_to)
         if effects.take_snapshot is not None:
             self._backlog.snapshot(effects.take_snapshot)
@@ -83,6 +90,19 @@ class StepExecutor:
             self._reject_follower(lost)
         if effects.role_changes or effects.reads or effects.transfer or effects.configuration:
             self.notify(effects)
+
+    def _may_postpone(self, effects: Effects) -> bool:
+        """The leader waits for a follower's write, but not for its state machines."""
+        return (
+            bool(effects.persist)
+            and effects.take_snapshot is None
+            and effects.apply_to - self._applier.last_applied >= POSTPONE_FROM_ENTRIES
+            and self._raft.role is Role.FOLLOWER
+        )
+
+    def apply_postponed(self) -> None:
+        index, self.postponed = self.postponed, 0
+        self._backlog.up_to(index)
 
     def _send(self, to: str, message: Message) -> None:
         if self._host.transport is not None:

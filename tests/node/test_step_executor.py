@@ -49,6 +49,7 @@ class Script:
     """Stands in for the core: gives out effects that were made by hand, one set a step."""
 
     def __init__(self, *effects: Effects) -> None:
+        self.apply_reported = 0
         self.effects = list(effects)
         self.taken: list[Event] = []
         self.node_id, self.options = "n1", OPTIONS
@@ -61,6 +62,9 @@ class Script:
     def step(self, event: Event) -> Effects:
         self.taken.append(event)
         return self.effects.pop(0) if self.effects else Effects()
+
+    def stale_age(self, now: int) -> None:
+        return None
 
     def deadline(self) -> int:
         return NEVER
