@@ -29,7 +29,8 @@ try:
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 except ImportError as missing:
     raise ConfigurationError(
-        "making and showing certificates needs the package cryptography", next_step="pip install 'fencepost[tls]'"
+        "making and showing certificates needs the package cryptography",
+        next_step="pip install '/path/to/fencepost[tls]'",
     ) from missing
 
 CERTIFICATE_DAYS = 365
