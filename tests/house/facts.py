@@ -262,6 +262,7 @@ LIMITS = {
     ],
     "The process and its resources": [
         ("runtime.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
+        ("raft.effects.queue:BATCH_BYTES_MAX", "Payloads in one batch of effects", "A new batch starts"),
         ("runtime.assembly:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
         ("runtime.node:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
         ("raft.effects.timeouts:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),

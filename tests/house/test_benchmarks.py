@@ -74,6 +74,10 @@ def test_what_is_not_there_exactly_once_fails_the_benchmark(tmp_path: Path, monk
             asyncio.run(outbox.check(tmp_path, ["sqlite"], ""))
 
 
+def test_large_payloads_are_measured_beside_the_disk() -> None:
+    assert "of the disk" in run("benchmarks.large", "--count", "20")
+
+
 def test_failover_is_measured_for_both_systems() -> None:
     ours, theirs = run("benchmarks.failover", "--rounds", "1").splitlines()[1:]
     assert ours.startswith("fencepost  median")
