@@ -21,7 +21,7 @@ def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_a_setting_that_kinds_share_is_listed_once() -> None:
-    page = reference.pages()["configuration.md"]
+    page = reference.pages()["configuration.md"].partition("## [sources.NAME]")[0]  # Sources have their own table.
     assert page.count("| `on_dead` |") == page.count("| `url_env` |") == 1
 
 
