@@ -245,7 +245,8 @@ def test_forgetting_is_paced_and_leaves_nothing():
         (listing._archived, " and heap[0][0] < start", ""),
     ],
 )
-def test_a_planted_fault_is_found(function, line, fault):
+def test_a_planted_fault_is_found(function, line, fault, monkeypatch):
+    monkeypatch.setattr(lifecycle, "_NO_ROWS", [])  # A fault may write to this shared list.
     with planted(function, line, fault), pytest.raises((AssertionError, KeyError, StorageCorrupt)):
         all_comparisons()
 
