@@ -35,7 +35,7 @@ def hurried(seen: Storm) -> list[int]:
     the pauses between attempts were forgotten."""
     calls = seen.calls_each_second(FAILING)
     peaks = [max(calls[number * APART_S : number * APART_S + 4]) for number in range(FAILOVERS)]
-    return [peak for peak in peaks[1:] if peak > peaks[0] / 4]
+    return [peak for peak in peaks[1:] if peak > peaks[0] / 8]
 
 
 def check(seen: Storm) -> None:
