@@ -120,7 +120,9 @@ async def test_a_node_on_wildcard_addresses_hands_none_out_and_can_be_joined(mak
     cluster = make_cluster(nodes=["n1"])
     edit(cluster, "n1", "127.0.0.1", "0.0.0.0")
     cluster.start()
-    assert "0.0.0.0" not in str(await cluster.ready())
+    status = await cluster.ready()
+    assert "0.0.0.0" in status["tls"].pop("warnings")[0]
+    assert "0.0.0.0" not in str(status)
     address, file = cluster.prepare("n2"), cluster.folder / "n2.toml"
     file.unlink()
     ran = await fencepost(

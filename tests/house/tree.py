@@ -31,6 +31,7 @@ def files_of_the_tests() -> Iterator[Path]:
 def package_files() -> set[str]:
     """What a wheel must hold, as paths below site-packages."""
     found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files()}
+    found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "runtime/http/page").glob("*.*")}
     return found | {f"fencepost/{name}" for name in (*FRONT_DOORS, "py.typed", "cli/explanations.toml")}
 
 
