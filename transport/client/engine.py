@@ -29,6 +29,8 @@ from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
 from .session import Session
 
+FLUSH_REQUESTS = 256
+"""So many queued requests are sent at once, so that the cluster works while the client prepares more."""
 BATCH_BYTES_MAX = 2 * 1024 * 1024
 
 _DONE = int(AnswerStatus.DONE)
@@ -84,6 +86,8 @@ class Engine:
         if not self._flush_scheduled:
             self._flush_scheduled = True
             loop.call_soon(self._flush)
+        elif len(self._waiting) == FLUSH_REQUESTS:
+            self._flush()
         if deadline_ns < self._sweep_alarm.at_ns:
             self._watch(deadline_ns)
         return future
