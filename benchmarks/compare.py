@@ -58,7 +58,8 @@ async def measure_fencepost(mode: str, submitters: int, seconds: float) -> Figur
             command += [*cluster.endpoints.values(), "--acknowledged", str(acknowledged)]
             command += ["--tls", str(cluster.folder / "tls")] if tls else []
             figures = json.loads(await asyncio.to_thread(subprocess.check_output, command, timeout=300))
-            await (count_entries if mode == "log" else count_rows)(cluster, acknowledged.read_text().split())
+            names = acknowledged.read_text().split()
+            await (count_entries(cluster, names) if mode == "log" else count_rows(cluster, len(names)))
     return Figures(*(figures[name] for name in Figures._fields))
 
 
@@ -68,12 +69,12 @@ async def count_entries(cluster: LocalCluster, indexes: list[str]) -> None:
     await cluster.caught_up(max(map(int, indexes)))
 
 
-async def count_rows(cluster: LocalCluster, operation_ids: list[str]) -> None:
+async def count_rows(cluster: LocalCluster, commands: int) -> None:
     async def complete() -> bool:
         with closing(sqlite3.connect(cluster.folder / "ledger.db")) as ledger:
-            return ledger.execute("SELECT count(*) FROM entries").fetchone() == (len(operation_ids),)
+            return ledger.execute("SELECT count(*) FROM entries").fetchone() == (commands,)
 
-    await until(complete, within_s=60, what=f"one row for each of {len(operation_ids)} acknowledged commands")
+    await until(complete, within_s=60, what=f"one row for each of {commands} acknowledged commands")
 
 
 async def measure_etcd(submitters: int, seconds: float) -> Figures:

@@ -38,7 +38,7 @@ async def fencepost_s() -> float:
             cluster.kill(leader["node_id"])
             await client.submit(commands[-1])
             elapsed = time.perf_counter() - killed
-            await count_rows(cluster, [command.operation_id for command in commands])
+            await count_rows(cluster, len(commands))
             return elapsed
 
 

@@ -15,20 +15,18 @@ import base64
 import json
 import os
 import re
-import sqlite3
 import statistics
 import subprocess
 import tempfile
 import urllib.request
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from benchmarks import etcd
-from benchmarks.compare import LEDGER, VALUE_BYTES
+from benchmarks.compare import LEDGER, VALUE_BYTES, count_rows
 from benchmarks.rounds import alternate, machine
-from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, until
+from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 
 
 def h2load(folder: Path, url: str, body: Any, requests: int, connections: int) -> float:
@@ -54,12 +52,7 @@ async def measure_fencepost(folder: Path, requests: int, connections: int) -> fl
         payload = {"account": "a" * (VALUE_BYTES - len('{"account":"","cents":1}')), "cents": 1}
         body = {"resource": "ledger", "effect": "credit", "payload": payload}
         rate = await asyncio.to_thread(h2load, folder, url, body, requests, connections)
-
-        async def all_executed() -> bool:
-            with closing(sqlite3.connect(folder / "ledger.db")) as database:
-                return bool(database.execute("SELECT count(*) FROM entries").fetchone() == (requests,))
-
-        await until(all_executed, within_s=60, what=f"exactly {requests} rows in the ledger")
+        await count_rows(cluster, requests)
         return rate
 
 

@@ -41,7 +41,7 @@ async def measure_fencepost(count: int, submitters: int) -> float:
                 if isinstance(answer, FencepostError):
                     raise answer
             elapsed = time.perf_counter() - started
-            await count_rows(cluster, ids)
+            await count_rows(cluster, count)
     return count / elapsed
 
 

@@ -35,6 +35,7 @@ import uvloop
 
 from benchmarks import etcd
 from benchmarks.rounds import alternate, machine
+from benchmarks.snapshots import resident_bytes
 from fencepost import Client, Leader
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, until
 
@@ -68,22 +69,21 @@ async def end(tasks: list[asyncio.Task[None]]) -> None:
     await asyncio.wait(tasks)
 
 
-def resident_bytes(cluster: LocalCluster) -> dict[str, int]:
-    statuses = {node: Path(f"/proc/{cluster.processes[node].pid}/status").read_text() for node in cluster.running()}
-    return {node: int(re.findall(r"VmRSS:\s*(\d+)", status)[0]) * 1024 for node, status in statuses.items()}
+def memory(cluster: LocalCluster) -> dict[str, int]:
+    return {node: resident_bytes(str(cluster.processes[node].pid)) for node in cluster.running()}
 
 
 async def survival(count: int, ttl_s: float) -> dict[str, Any]:
     async with running() as (cluster, client):
-        before = resident_bytes(cluster)
+        before = memory(cluster)
         holders: asyncio.Queue[Leader] = asyncio.Queue()
         tasks = [asyncio.create_task(hold(client, f"tenant-{number}", ttl_s, holders)) for number in range(count)]
         leaders = [await asyncio.wait_for(holders.get(), 60) for _ in tasks]
-        sizes = list(resident_bytes(cluster).items())
+        sizes = list(memory(cluster).items())
         cluster.kill((await cluster.leader())["node_id"])
         await cluster.leader()
-        await asyncio.sleep(ttl_s + 1)
-        sizes += resident_bytes(cluster).items()
+        await asyncio.sleep(ttl_s + 1)  # A lease that is no longer renewed expires in this time.
+        sizes += memory(cluster).items()
         held = (await client.call("scope.list", {"limit": 1}, leader=True))["held"]
         lost = max(sum(leader.state == "lost" for leader in leaders), count - held)
         await end(tasks)
@@ -112,7 +112,7 @@ async def herd(count: int) -> dict[str, Any]:
             began = time.perf_counter()
         await asyncio.wait_for(holders.get(), 60)
         handover_ms = (time.perf_counter() - began) * 1000
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(0.5)  # Time for any other contender to be woken.
         woken = max(1 + holders.qsize(), sum(map(notifications, http.values())))
         await end(tasks)
     print(f"herd: a release woke {woken} of {count:,} contenders, which led {handover_ms:.1f} ms later")
@@ -168,9 +168,9 @@ async def etcd_rate(seconds: float) -> float:
             ]  # fmt: skip
             drivers.append(subprocess.Popen(command, stdout=subprocess.DEVNULL))
         try:
-            time.sleep(0.3)
+            time.sleep(0.3)  # Connecting is not measured.
             before, began = revision(), time.perf_counter()
-            time.sleep(seconds)
+            time.sleep(seconds)  # The measured interval; h2load runs meanwhile.
             return (revision() - before) / 2 / (time.perf_counter() - began)
         finally:
             for driver in drivers:

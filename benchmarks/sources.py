@@ -17,7 +17,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
-import os
 import tempfile
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -36,6 +35,7 @@ from fencepost.runtime.sources.postgres import SCHEMA
 
 from .job_queues import dbos, pgqueuer
 from .rounds import alternate, machine
+from .snapshots import resident_bytes
 
 CALLERS = 64
 TABLES = """DROP SCHEMA IF EXISTS public, fencepost, dbos CASCADE; CREATE SCHEMA public;
@@ -126,7 +126,7 @@ class Bench:
     async def idle_ms(self, call):
         sent = []
         for number in range(max(3, int(self.arguments.seconds * 15))):
-            await asyncio.sleep(0.06)
+            await asyncio.sleep(0.06)  # Lets the system go idle.
             sent.append(await call(self.database, number))
         times = await self.executed(len(sent))
         return median(after - before for before, after in zip(sent, times, strict=True)) * 1e3
@@ -183,8 +183,7 @@ class Bench:
                 await insert(self.database, 0)
                 await self.executed(1)
                 latency = await self.idle_ms(with_order(insert))
-                pages = int(Path(f"/proc/{(await nodes.leader())['pid']}/statm").read_text().split()[1])
-                memory = pages * os.sysconf("SC_PAGE_SIZE") >> 20
+                memory = resident_bytes(str((await nodes.leader())["pid"])) >> 20
                 print(f"  {rows:>10,} rows: leader {memory} MiB, other rows p50 {latency:.1f} ms", flush=True)
 
 

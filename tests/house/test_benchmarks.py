@@ -30,7 +30,7 @@ def run(*arguments: str) -> str:
 
 def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
-    text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "16", "--json", str(report))
+    text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "1,16", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]
     # CI installs etcd and h2load; whoever lacks them is told how to get them, by the benchmark itself.
     systems = {"log", "tls", "outbox", "done", "etcd"}
@@ -76,6 +76,24 @@ def test_what_is_not_there_exactly_once_fails_the_benchmark(tmp_path: Path, monk
 
 def test_large_payloads_are_measured_beside_the_disk() -> None:
     assert "of the disk" in run("benchmarks.large", "--count", "20")
+
+
+def test_http_is_measured_beside_the_gateway() -> None:
+    assert "x etcd at 64 connections" in run("benchmarks.http", "--rounds", "1", "--requests", "256")
+
+
+async def test_rounds_alternate_wait_for_quiet_and_discard_disturbed_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(str(ROOT))
+    rounds = importlib.import_module("benchmarks.rounds")
+    shares = iter([0.5, 0, 0.5])  # Busy before the first run, then quiet, then busy during it.
+    monkeypatch.setattr(rounds.OtherPrograms, "share", lambda self: next(shares, 0))
+    monkeypatch.setattr(rounds, "OTHERS_MAX", 0.1)
+    runs = iter(range(1, 10))
+
+    async def measure():
+        return next(runs)
+
+    assert await rounds.alternate({"a": measure, "b": measure}, 2) == {"a": [2, 5], "b": [3, 4]}
 
 
 def test_failover_is_measured_for_both_systems() -> None:
