@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from msgspec import DecodeError
 
-from ..core.entry import Entry
+from ..core.entry import Entry, new_tuple
 from ..core.token import FencingToken
 from .bookkeeping import (
     FENCED,
@@ -58,7 +58,6 @@ _UNSURE = frozenset({int(Verdict.UNANSWERED), int(Verdict.UNHEARD)})
 _FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
 _VERDICTS = frozenset(int(verdict) for verdict in Verdict)
 _NO_ROWS: list[HistoryRow] = []
-_new_tuple = tuple.__new__  # A named tuple without its Python-level __new__: half the time, per row.
 
 
 class SubmitResult(NamedTuple):
@@ -98,14 +97,14 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         index,
         entry.term,
         time_ns,
-        rows=[_new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
+        rows=[new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
         place=index,
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
     )
     state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))
     state.place_operation(operation)
-    result: SubmitResult = _new_tuple(SubmitResult, (operation, False, False))
+    result: SubmitResult = new_tuple(SubmitResult, (operation, False, False))
     return result
 
 
@@ -139,7 +138,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             operation_id, resource, effect, lane, payload, b"", index, term, time_ns, rows=_NO_ROWS, place=index
         )
         counts[_COMMITTED] += 1
-        results.append(_new_tuple(SubmitResult, (operation, False, False)))
+        results.append(new_tuple(SubmitResult, (operation, False, False)))
         if time_ns >= due_ns:
             return
 
@@ -152,7 +151,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
     counts, captures = state.counts[resource], state.captures
     index, time_ns = entry.index, entry.time_ns
     arrow, terms = arrow_check(index, time_ns, _DISPATCHED, token), state.terms
-    shared = [_new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
+    shared = [new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
     changed, expanded = [], []
     for operation_index, attempt in rows:
         operation = pending.get(operation_index)
@@ -174,7 +173,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
             terms -= counters_term(operation)
             operation.next_try_ns = 0
             terms += counters_term(operation)
-        operation.rows.append(_new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
+        operation.rows.append(new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
         terms += row_term(arrow, operation_index, attempt, "")
         expanded.append(operation)
     state.terms = sum_of(terms)
@@ -198,7 +197,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
     index, time_ns = entry.index, entry.time_ns
     arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
     terms = 0  # Successes only; _fail() adds its own.
-    success = _new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
+    success = new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
     dispatched = shared = _NO_ROWS
     changed, expanded, compact = [], [], []
     for row in rows:
@@ -243,7 +242,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
         if operation.token is None or token > operation.token:
             operation.token = token
         counts[_SUCCEEDED] += 1
-        operation.rows.append(_new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
+        operation.rows.append(new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
         terms += row_term(arrow, operation_index, attempt, note, result)
         state.ended.append(operation)
         expanded.append(operation)

@@ -24,7 +24,7 @@ class OperationsById(MutableMapping[str, Operation]):
     def __getitem__(self, operation_id: str) -> Operation:
         return self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
 
-    def get(self, operation_id: str, default: Operation | None = None) -> Operation | None:  # type: ignore[override]
+    def get(self, operation_id: str, default: Operation | None = None) -> Operation | None:  # type: ignore[override]  # narrower than Mapping.get
         return self.parts[hash(operation_id) & (ID_PARTS - 1)].get(operation_id, default)
 
     def __contains__(self, operation_id: object) -> bool:
@@ -66,7 +66,7 @@ class OperationsByIndex(MutableMapping[int, Operation]):
             raise KeyError(index)
         return part[index]
 
-    def get(self, index: int, default: Operation | None = None) -> Operation | None:  # type: ignore[override]
+    def get(self, index: int, default: Operation | None = None) -> Operation | None:  # type: ignore[override]  # narrower than Mapping.get
         part = self.parts.get(index >> INDEX_BITS)
         return default if part is None else part.get(index, default)
 
@@ -116,7 +116,7 @@ class Remembered(Mapping[str, Operation]):
         self._resident = resident
         self._archive = archive
 
-    def get(self, operation_id: str) -> Operation | None:  # type: ignore[override]
+    def get(self, operation_id: str) -> Operation | None:  # type: ignore[override]  # narrower than Mapping.get
         part = self._resident.parts[hash(operation_id) & (ID_PARTS - 1)]
         return part.get(operation_id) or self._archive.get(operation_id)
 

@@ -15,7 +15,7 @@ BATCH_S = 0.1
 """Submissions, proposals and denials are collected for this long, so that a line's cost is shared."""
 IDS_PER_LINE = 128
 _VALUE_CHARACTERS = 1024
-_PARAMETERS = "id node address learner target resource mode owner scope name roles serial as dry_run".split()  # noqa: SIM905
+_PARAMETERS = "id node address learner target resource mode owner scope name roles serial as dry_run".split()  # noqa: SIM905 - one line
 """Only these are logged. Others may hold secrets or payloads."""
 
 Caller = tuple[Principal, str]
