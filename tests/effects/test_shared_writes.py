@@ -70,6 +70,28 @@ def test_an_effect_whose_deferred_entries_are_lost_is_applied_once(crash):
         world.check_store()
 
 
+def test_entries_for_inherited_commands_are_never_deferred():
+    """One of them may have killed the previous leader, so its attempts must be counted."""
+    with World() as world:
+        old, deferred = world.active_leader(), []
+        old.resource.hold_before = True
+        world.submit(old, *map(str, range(100)), lane="one")
+        world.until(lambda: old.resource.held)
+        world.crash(old.name)
+        for node in world.up():
+
+            def record(*proposal, propose=node.loop.propose_deferred):
+                deferred.append(proposal)
+                propose(*proposal)
+
+            node.loop.propose_deferred = record
+        new = world.active_leader()
+        world.until(lambda: new.operation("99").state is OperationState.SUCCEEDED)
+        assert not deferred
+        world.done(new, "own")
+        assert deferred
+
+
 @pytest.mark.parametrize("lane", ["", "one"])
 def test_a_batch_ends_at_its_byte_limit(lane, monkeypatch):
     monkeypatch.setattr(queue, "BATCH_BYTES_MAX", 250)

@@ -18,6 +18,7 @@ from fencepost.runtime.assembly import Settings
 from fencepost.storage.identity import DataDirectory
 
 from .test_members import add
+from .test_snapshots import SMALL, work
 from .world import World
 
 LATER = "feature level 3, which needs fencepost 9.9"
@@ -140,6 +141,19 @@ def test_a_learner_that_is_down_prevents_the_upgrade(initial_level):
         world.advance(0.5)
         error = world.error(leader, "cluster.upgrade")
         assert (error.code, error.message.partition(": ")[2]) == ("UPGRADE_REFUSED", "n4 is not connected")
+
+
+def test_a_level_that_arrives_in_a_snapshot_is_recorded_at_once():
+    with World(options=SMALL) as world:
+        leader = world.active_leader()
+        work(world, leader, 0, 40)
+        world.until(lambda: leader.raft.log.previous_index)
+        node = world.join("n4")
+        node.levels.applied = lambda entries, results: None  # An idle cluster sends no entries after the snapshot.
+        assert node.directory.level == 1
+        add(world, leader, "n4", learner=True)
+        world.settle_log()
+        assert (node.directory.level, node.levels.known.level) == (2, 2)
 
 
 def test_an_old_node_cannot_be_added_after_the_raise(announced):

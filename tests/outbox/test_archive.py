@@ -184,6 +184,13 @@ def test_ids_with_equal_hashes_are_told_apart(monkeypatch):
     compare(0)
 
 
+def test_a_forgotten_id_is_not_found_through_an_equal_hash_in_its_block(monkeypatch):
+    monkeypatch.setattr(archive, "hash", len, raising=False)
+    kept = finish(compact_machine(), 4, batch=2).archive
+    assert kept.forget_oldest() == (["op1", "op2"], None)
+    assert (kept.get("op1"), kept.get("op5").index) == (None, 5)
+
+
 def test_any_damaged_byte_is_an_error_and_never_an_unknown_id():
     machine = finish(compact_machine(), 10)
     catalog, volume, *body = machine.snapshot()

@@ -47,6 +47,16 @@ def test_a_new_directory_knows_who_it_is() -> None:
     directory.close()
 
 
+def test_a_reader_of_format_1_accepts_the_identity_only_at_level_1() -> None:
+    disk = SimDisk()
+    directory = open_directory(disk)
+    assert "level" not in statefiles.read_state(disk, ROOT / "identity", "identity", 1)
+    directory.record_level(2)
+    with pytest.raises(StorageFormatUnknown):
+        statefiles.read_state(disk, ROOT / "identity", "identity", 1)
+    assert open_directory(disk.after_power_loss()).level == 2
+
+
 def test_two_directories_are_two_instances(tmp_path: Path) -> None:
     """S21: a wiped disk comes back as somebody else."""
     instances = set()
