@@ -8,7 +8,8 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 
-from fencepost import Command, Wait
+from fencepost import Command, NoLeader, Wait
+from fencepost.raft.ports import Answer, AnswerStatus
 from fencepost.runtime.http import backend, commands
 from fencepost.transport import http_connection
 
@@ -57,6 +58,9 @@ async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
     assert (*problem(late), late.json()["outcome"], late.json()["id"]) == (504, "OUTCOME_UNKNOWN", "unknown", "a")
     waiting = asyncio.gather(*(submit(http, "b", WAITS, wait="done") for _ in range(2)))
     await reaches(http, "b", "committed")
+    async with http.cluster.http("n1") as prepared:
+        await submit(prepared, "a", WAITS)
+        assert problem(await submit(prepared, "b", WAITS)) == (409, "BUSY")
     assert problem(await submit(http, "b", WAITS)) == (409, "BUSY")
     with monkeypatch.context() as patch:
         patch.setattr(backend, "REQUESTS_MAX", 1)
@@ -65,6 +69,21 @@ async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
     assert (await http.post("/v1/commands/b/cancel")).json()["did"] == "cancelled"
     assert [each.json()["state"] for each in await waiting] == ["cancelled"] * 2
     assert not http.node.service._done_waiters
+
+
+async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monkeypatch):
+    def deposed(connection, requests):
+        connection.answer([Answer(each.request_id, status, 0, 0, False, "", b"", "", "") for each in requests])
+
+    def unreachable(session):
+        raise NoLeader("no leader")
+
+    monkeypatch.setattr(http.node.service, "submit", deposed)
+    monkeypatch.setattr(http.node.gateway.app._backend, "client", unreachable)
+    status = AnswerStatus.RETRY
+    assert problem(await submit(http, "a")) == (503, "NO_LEADER")
+    status = AnswerStatus.UNKNOWN
+    assert problem(await submit(http, "a")) == (504, "OUTCOME_UNKNOWN")
 
 
 async def test_a_client_that_disconnects_frees_its_request(http, monkeypatch):

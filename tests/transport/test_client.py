@@ -26,7 +26,7 @@ from fencepost.raft.outbox.codec import encode
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answer, AnswerStatus, Connection, SubmitRequest, Wait
 from fencepost.transport.client.api import Client
-from fencepost.transport.client.engine import Engine
+from fencepost.transport.client.engine import FLUSH_REQUESTS, Engine
 from fencepost.transport.client.requests import last_leader_of
 
 from .world import (
@@ -70,6 +70,15 @@ async def test_what_is_asked_in_one_turn_leaves_in_one_frame() -> None:
         answers = await asyncio.gather(*(client.submit(command(f"op-{n}")) for n in range(100)))
         assert [answer.index for answer in answers] == list(range(1, 101))
         assert [len(frame) for frame in node.frames] == [100]
+
+
+async def test_a_burst_is_sent_in_order_as_each_frame_fills() -> None:
+    async with FakeNode() as node, client_of(node.address) as client:
+        await client.call("status", {})
+        count = 2 * FLUSH_REQUESTS + 1
+        answers = await asyncio.gather(*(client.submit(command(f"op-{n}")) for n in range(count)))
+        assert [answer.index for answer in answers] == list(range(1, count + 1))
+        assert [len(frame) for frame in node.frames] == [FLUSH_REQUESTS, FLUSH_REQUESTS, 1]
 
 
 async def test_large_payloads_leave_in_several_frames() -> None:

@@ -6,10 +6,12 @@ import threading
 import pytest
 
 from fencepost.raft.core.errors import CommandInvalid, NoEndpoint, OutcomeUnknown
+from fencepost.raft.ports import AnswerStatus
+from fencepost.raft.principal import PermissionDenied, Unauthenticated
 from fencepost.transport.address import ThreadResolver
 from fencepost.transport.client.api import Client
 
-from .world import FakeNode, Proxy, command, unused_address
+from .world import FakeNode, Proxy, answering, command, unused_address
 
 
 @pytest.mark.parametrize("addressed", [True, False])
@@ -29,6 +31,19 @@ async def test_an_unanswered_cancel_has_an_unknown_outcome():
         await node.listener.close()
         with pytest.raises(OutcomeUnknown):
             await cancelling
+
+
+@pytest.mark.parametrize("denial", [PermissionDenied, Unauthenticated])
+async def test_a_denied_retry_leaves_the_first_attempt_unknown(denial):
+    async with FakeNode() as node, Client([node.address]) as client:
+        node.role = "leader"
+        node.once.append(answering(AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN"))
+        node.script = answering(AnswerStatus.REFUSED, denial.code)
+        with pytest.raises(OutcomeUnknown):
+            await client.submit(command("retried"))
+        assert len(node.submissions) == 2
+        with pytest.raises(denial):
+            await client.submit(command("new"))
 
 
 async def test_expired_requests_are_released_while_the_cluster_is_down():

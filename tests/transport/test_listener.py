@@ -48,6 +48,8 @@ STRANGERS = {
     "unknown type": encode_frame(99, b""),
     "deep nesting": encode_frame(1, b"\x81\xa1k" * 5_000),
     "a request before the handshake": codec.encode_call(1, "status", {}),
+    "a ping before the handshake": codec.encode_ping(1),
+    "a pong before the handshake": codec.encode_pong(1),
     "a message of a peer": HELLO + codec.encode_message(PreVote(1, 1, 1, 1)),
     "a second hello": HELLO + HELLO,
     "half a frame after the handshake": HELLO + codec.encode_ping(1) + b"FQ",

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost import Client, Command, Credentials, HandshakeRefused, TlsFailed
-from fencepost.raft.principal import ANONYMOUS, Principal
+from fencepost.raft.principal import ANONYMOUS, Certificate, Principal
 from fencepost.runtime.authority import Authority, describe, replace_files
 from fencepost.transport.address import ThreadResolver, is_loopback, parse_address
 from fencepost.transport.dialling import OutgoingConnection, dial
@@ -179,6 +179,8 @@ async def test_a_node_falls_back_to_plain_only_while_migrating_and_never_for_a_b
         await greet(plain, NodeCredentials(tls, "n1"), "n2")
     tls.allow_plain = True
     (await greet(plain, NodeCredentials(tls, "n1"), "n2")).abort("done")
+    with pytest.raises(TlsFailed, match="does not use TLS"):  # Only TLS can prove a forwarded identity.
+        await greet(plain, NodeCredentials(tls, "n1", on_behalf_of=Certificate("shop", "01", ("read",), 0)), "n2")
     with pytest.raises(TlsFailed, match="not signed by a trusted"):
         await greet(untrusted, NodeCredentials(tls, "n1"), "n2")
 
