@@ -127,7 +127,7 @@ class HttpConnection(HttpToolsProtocol):
 
     # -- asyncio.Protocol ---------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as in uvicorn
         self.socket = transport
         self._wire = _Wire(self, transport)
         super().connection_made(cast(asyncio.Transport, self._wire))
@@ -149,7 +149,7 @@ class HttpConnection(HttpToolsProtocol):
             self._buffer += data
         self._resume()
 
-    def eof_received(self) -> bool:  # type: ignore[override]
+    def eof_received(self) -> bool:  # type: ignore[override]  # uvicorn's returns None
         """A half-closed client may still wait for its response."""
         self._eof = True
         return not self._ending and (bool(self._buffer) or not self.idle)

@@ -1,6 +1,6 @@
 """Sends, retries and expires the requests of a client.
 
-A request is a table entry and a future, with no task, lock or timer. Requests from one loop iteration share a frame,
+A request is a table entry and a future, with no task, lock or timer. Requests from one loop iteration share frames,
 and one periodic sweep checks deadlines and silent links. See docs/lifecycle.md::
 
     done, refused         the future completes
@@ -30,7 +30,7 @@ from .search import LATE_SWEEPS, LeaderSearch
 from .session import Session
 
 FLUSH_REQUESTS = 256
-"""So many queued requests are sent at once, so that the cluster works while the client prepares more."""
+"""A queue of this length is sent immediately, so that the cluster works while the client prepares more."""
 BATCH_BYTES_MAX = 2 * 1024 * 1024
 
 _DONE = int(AnswerStatus.DONE)
