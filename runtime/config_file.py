@@ -170,11 +170,7 @@ def _check_timing(document: Document, raft: RaftConfiguration) -> None:
 
 def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> ResourceSettings | None:
     path = ["resources", name]
-    table = document.table(tables, path)
-    try:
-        parse_name(name)
-    except ValueError as error:
-        document.problem(path, str(error))
+    table = document.named_table(tables, path)
     try:
         registration = find_kind(table.get("kind"))
     except ValueError as error:

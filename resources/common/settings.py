@@ -274,6 +274,15 @@ class Document:
         self.problem(path, f"must be a table: [{'.'.join(path)}]")
         return {}
 
+    def named_table(self, parent: Mapping[str, Any], path: Sequence[str]) -> dict[str, Any]:
+        """:meth:`table`, where the user chooses the key, which must be a valid name."""
+        table = self.table(parent, path)
+        try:
+            parse_name(path[-1])
+        except ValueError as error:
+            self.problem(path, str(error))
+        return table
+
     def unknown_keys(self, table: Mapping[str, Any], known: Iterable[str], path: Sequence[str]) -> None:
         known = list(known)
         for key in table:

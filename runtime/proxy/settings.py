@@ -36,7 +36,6 @@ class ProxySettings:
 
     listen: str = setting("listen", ADDRESS, "host:port to listen on")
     upstream: str = setting("upstream", TEXT, "https://host/path of the API; every path is added to it")
-    # A field specifier, and no value that instances would share.
     fence: Path = setting("fence", PATH, "the SQLite file that stores this API's fence and operations")
     cluster: str = setting("cluster", _CLUSTER, "the id of the only cluster whose tokens are compared, or etcd:ID")
     resource: str = setting("resource", NAME, "the API's name in logs and responses", default="api")

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.options import SECOND
 from ...resources.common.errors import library
-from ...resources.common.settings import BOOL, DURATION, PATH, TEXT, Document, choice, parse_name, setting
+from ...resources.common.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
 from .table import Table
 
@@ -93,11 +93,7 @@ def read_sources(document: Document) -> dict[str, SourceSettings]:
     tables, sources = document.table(document.root, ["sources"]), {}
     for name in tables:
         path = ["sources", name]
-        table = document.table(tables, path)
-        try:
-            parse_name(name)
-        except ValueError as error:
-            document.problem(path, str(error))
+        table = document.named_table(tables, path)
         try:
             kind = KINDS[choice(*KINDS).parse(table.get("kind"), document.folder)]
         except ValueError as error:
