@@ -120,7 +120,7 @@ def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...
     check = ("EVAL", scripts.REDIS, 1, key, token.cluster, str(token))
     yield check  # Raising the fence after WATCH would abort this transaction.
     yield "WATCH", key
-    yield check
+    yield check  # A successor may have raised the fence before WATCH.
     pipeline.multi()
 
 

@@ -306,6 +306,21 @@ def test_redis_pipelines_and_scripts(redis):
 
 
 @endure
+def test_redis_refuses_a_token_that_is_overtaken_just_before_watch(redis, monkeypatch):
+    with Redis.from_url(redis.url) as client, client.pipeline() as old, client.pipeline() as new:
+        execute = old.immediate_execute_command
+
+        def overtaken(*command):
+            if command[0] == "WATCH":
+                guard(new, token(2))
+            return execute(*command)
+
+        monkeypatch.setattr(old, "immediate_execute_command", overtaken)
+        with pytest.raises(StaleLeader):
+            guard(old, token(1))
+
+
+@endure
 async def test_redis_discards_a_transaction_that_a_successor_overtakes(redis):
     async with AsyncRedis.from_url(redis.url) as client, client.pipeline() as old, client.pipeline() as new:
         await guard_async(old, token(1))

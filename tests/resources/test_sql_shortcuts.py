@@ -3,6 +3,7 @@
 import pytest
 
 from fencepost.raft.ports import AttemptStatus
+from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
 
 from ..servers.postgres import postgres, postgres_server
 from .sql_databases import db, lite, pg
@@ -40,6 +41,16 @@ def test_new_commands_take_one_insert_and_no_lookup(lite):
     assert sum(sql.startswith("INSERT INTO t ") for sql in seen) == 1
     assert not any(sql.startswith("SELECT operation_id") for sql in seen)
     assert lite.sql("SELECT v FROM t ORDER BY rowid") == [(number,) for number in range(65)]
+
+
+def test_inserts_of_different_effects_keep_their_statements_and_order(lite):
+    effects = {name: SqliteEffect(f"INSERT INTO t VALUES (:v, '{name}')") for name in "ab"}
+    resource = SqliteResource("ledger", lite.subject.path, effects, cluster_id="c", schema="CREATE TABLE t (v, effect)")
+    lite.run(lite.open(resource).claim(token(1), "n1"))
+    rows = list(enumerate("aabba", 1))
+    attempts = [attempt_of({"v": index}, f"op{index}", index, effect=effect) for index, effect in rows]
+    lite.run(resource.execute(token(1), "n1", attempts))
+    assert lite.sql("SELECT * FROM t ORDER BY rowid") == rows
 
 
 COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT count(*) FROM t) WHERE n IS NULL; END"

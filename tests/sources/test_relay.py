@@ -9,9 +9,10 @@ import pytest
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.node import service
 from fencepost.raft.outbox import state
-from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command
+from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
-from fencepost.runtime.sources.intake import Intake
+from fencepost.runtime.sources.intake import Intake, Submission
+from fencepost.runtime.sources.table import Row
 
 from ..cli.running import run
 from ..house.documents import blocks
@@ -117,6 +118,17 @@ async def test_order_survives_a_busy_leader_and_a_partly_committed_batch(shop, m
         await until(lambda: 6 in shop.charged)
     assert outcomes[1] is None
     assert shop.charged == [1, 2, 3, 4, 5, 6]
+
+
+@only_sqlite
+async def test_a_relay_without_authority_submits_nothing_although_its_node_leads(shop):
+    command = Command("late", "cards", "charge", "a", b"1")
+    batch = [(Row(1, 0, "late", "cards", "charge", "a", "1"), Submission(command, encode(command)))]
+    async with shop.node() as node:
+        await shop.status(state="active")
+        intake = Intake(node._begun.composed.service, lambda: False)
+        assert await node._home.run(intake.submit(batch)) is None
+        assert not (await shop.client.submit(command)).replayed
 
 
 @pytest.mark.endure
@@ -312,6 +324,7 @@ async def test_a_wrong_url_parameter_is_not_blamed_on_the_network(shop, query, a
     ("keys", "message"),
     [
         ("", "sources.shop.kind: missing"),
+        ('[sources."a b"]', '"a b" is not a'),
         ('kind = "postgre"', "did you mean 'postgres'"),
         ('kind = "sqlite"', "sources.shop.path: missing"),
         ('kind = "postgres"', "sources.shop.url_env: missing"),
