@@ -17,7 +17,7 @@ from ...raft.core.errors import FencepostError, LeaseLost
 from ...runtime.guards.tokens import VARIABLES, token_fields
 from . import watchdog
 from .terminal import child_stopped, offer_terminal, reclaim_terminal
-from .watchdog import POLL_S, descendant_groups, now_s, signal_group
+from .watchdog import EXIT_POLL_S, POLL_S, descendant_groups, now_s, signal_group
 
 if TYPE_CHECKING:
     from ...transport.client.holder import Leader
@@ -53,8 +53,10 @@ class Child:
         """
         program = [sys.executable, "-I", "-S", watchdog.__file__, str(self._grace_s)]
         pipe = subprocess.PIPE
-        with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as dog:  # noqa: ASYNC220 - brief
-            assert dog.stdin and dog.stdout  # noqa: PT018 - for the type checker
+        # Popen blocks only until exec. asyncio would kill its subprocess on cleanup, before that has ended the group.
+        with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as dog:  # noqa: ASYNC220
+            assert dog.stdin
+            assert dog.stdout
             self._orders, orders = dog.stdin, dog.stdin.fileno()
             os.set_blocking(orders, False)
             try:
@@ -133,7 +135,7 @@ class Child:
                 signal_group(self.process.pid, signal.SIGKILL)
             dog.send_signal(signal.SIGCONT)
             try:
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(EXIT_POLL_S)
             except asyncio.CancelledError as error:  # The lease must not be released while the group runs.
                 cancelled = error
         if self.process:

@@ -16,6 +16,8 @@ import time
 
 POLL_S = 0.05
 """Timeouts do not advance while the machine is suspended, so the clock is read this often."""
+EXIT_POLL_S = 0.01
+"""No system call waits for a whole process group to end, so that is polled."""
 EXPIRED = 3
 """The exit code if the deadline passed."""
 
@@ -81,7 +83,7 @@ def main(grace_s: float) -> int:
     _signal_all(groups, signal.SIGCONT)
     limit = min(ended, deadline) + grace_s - (now_s() - ended)  # Leaves time for the second search.
     while (groups := _signal_all(groups, 0)) and now_s() < limit:
-        time.sleep(0.01)
+        time.sleep(EXIT_POLL_S)
     _signal_all(descendant_groups(groups), signal.SIGKILL)
     return EXPIRED if ended >= deadline else 0
 

@@ -42,13 +42,16 @@ async def queued(client, count=1):
 
 async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thread(tmp_path):
     def blocking(endpoints):
-        with SyncClient(endpoints) as client, pytest.raises(LeaseLost, match="resigned"):  # noqa: PT012, SIM117
-            with client.lead("jobs", ttl_s=3600) as leader:
-                leader.ready()
-                leader.save(leader.checkpoint + b"!")
-                assert not leader.wait_lost(0)
-                client.call("scope.resign", {"scope": "jobs"}, leader=True)
-                assert leader.wait_lost(30)
+        with (  # noqa: PT012 - leaving the lead() block raises
+            SyncClient(endpoints) as client,
+            pytest.raises(LeaseLost, match="resigned"),
+            client.lead("jobs", ttl_s=3600) as leader,
+        ):
+            leader.ready()
+            leader.save(leader.checkpoint + b"!")
+            assert not leader.wait_lost(0)
+            client.call("scope.resign", {"scope": "jobs"}, leader=True)
+            assert leader.wait_lost(30)
         return leader
 
     async with Embedded(tmp_path) as cluster, Client([cluster.settings_of("n1").client]) as client:
@@ -66,7 +69,7 @@ async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thre
         assert (second.cluster_id, second.checkpoint, second.state) == ("embedded", b"row 7", "lost")
         assert (await take(client, timeout_s=0)).checkpoint == b"row 7!"
 
-        with pytest.raises(LeaseLost, match="closed"):  # noqa: PT012
+        with pytest.raises(LeaseLost, match="closed"):  # noqa: PT012 - leaving the lead() block raises
             async with client.lead("jobs"):
                 waiter = asyncio.create_task(take(client))
                 await queued(client)
