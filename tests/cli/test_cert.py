@@ -84,7 +84,11 @@ def test_an_identity_comes_from_one_source_and_paths_start_at_their_file(tmp_pat
     assert (with_cert.key, with_cert.access_token) == ("", "")
     assert resolve({"context": f"{tmp_path}/fencepost.toml"}, {}).key == tmp_path / "tls/admin.key"
     Path("other.toml").write_text("[client]\n")
-    assert resolve({"context": "other.toml"}, {}).cert == ""
+    own = Path("fencepost.toml")
+    own.write_text(own.read_text().replace("[client]\n", "[client]\ninsecure = true\n"))
+    assert resolve({}, {}).insecure
+    other = resolve({"context": "other.toml"}, {})
+    assert (other.ca, other.cert, other.key, other.insecure) == ("", "", "", False)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from fencepost import SyncClient
 from fencepost.jepsen.cluster.local import LocalCluster
 
 from ..waiting import eventually
@@ -45,8 +46,9 @@ def launch(node, monkeypatch):
     monkeypatch.chdir(node.folder)
     with contextlib.ExitStack() as stack:
 
-        def launch(arguments, script=""):
-            process = stack.enter_context(start(*arguments.split(), *(("--", "sh", "-c", script) if script else ())))
+        def launch(arguments, script="", **variables):
+            command = ("--", "sh", "-c", script) if script else ()
+            process = stack.enter_context(start(*arguments.split(), *command, **variables))
             stack.callback(process.kill)
             return process
 
@@ -116,6 +118,24 @@ def test_signals_end_a_waiter_and_are_forwarded_by_a_holder_that_keeps_its_lease
         assert run("lock", "c", option, "--", "true").exit_code == 4
     holder.communicate(b"\n", 60)
     assert holder.returncode == 137
+
+
+def test_a_default_timeout_does_not_end_a_standby(launch):
+    holder = launch("lock k --ttl 60s", "echo; cat")
+    words(holder)
+    standby = launch("lead k", "echo elected", FENCEPOST_TIMEOUT="1s")
+    eventually(lambda: scope("k")["waiters"], within_s=60, what="a waiter")
+    assert run("lock", "k", "--timeout=1500ms", "--", "true").exit_code == 4
+    holder.stdin.close()
+    assert words(standby) == ["elected"]
+
+
+def test_list_reads_all_pages_and_a_dry_run_resigns_nobody(node, monkeypatch):
+    monkeypatch.setattr("fencepost.cli.commands.scope.PAGE", 1)
+    with SyncClient([node.endpoints["n1"]]) as client, client.lead("p/1", ttl_s=600), client.lead("p/2", ttl_s=600):
+        assert run("scope", "resign", "p/1", "--dry-run").exit_code == 0
+        items = run_json("scope", "list", "--prefix=p/")[1]["items"]
+        assert [(each["scope"], each["state"]) for each in items] == [("p/1", "held"), ("p/2", "held")]
 
 
 def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended(launch):

@@ -1,4 +1,4 @@
-"""Coordination entries as ``fencepost log`` shows them."""
+"""Coordination and access entries as ``fencepost log`` shows them."""
 
 import json
 
@@ -8,6 +8,7 @@ from fencepost.cli.entries import entry_json, summary
 from fencepost.raft.coordination.codec import Checkpoint, Expire, Grant, Resign, Revoke, encode
 from fencepost.raft.coordination.protocol import lease_key
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.node.apply.cluster import CreateToken, encode_change
 
 KEY = lease_key(b"\xab" * 16, 17)
 
@@ -25,3 +26,10 @@ KEY = lease_key(b"\xab" * 16, 17)
 def test_each_change_names_its_lease(change, line):
     row = entry_json(Entry(3, 1, EntryKind.COORDINATION, 0, encode(change)))
     assert summary(json.loads(json.dumps(row))) == line
+
+
+def test_a_token_is_shown_without_its_hash():
+    change = CreateToken("shop", "5e" * 32, ("read",), "admin")
+    row = entry_json(Entry(3, 1, EntryKind.CLUSTER, 0, encode_change(change)))
+    assert summary(row) == "token.create shop"
+    assert change.sha256 not in json.dumps(row)
