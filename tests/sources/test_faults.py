@@ -104,10 +104,14 @@ class Run:
         self.committed["b"].append(number)
 
 
-async def wrong_lanes(shop, transactions, prelude=""):
-    """The lanes whose effects are not exactly their committed rows, in order."""
+def create_charges(shop):
     shop.execute(f"CREATE TABLE charges(id {'serial' if shop.url else 'integer'} PRIMARY KEY, lane text, number int)")
     shop.execute("CREATE INDEX by_number ON charges(number)")
+
+
+async def wrong_lanes(shop, transactions, prelude=""):
+    """The lanes whose effects are not exactly their committed rows, in order."""
+    create_charges(shop)
     definitions = DEFINITIONS.format(keys=shop.keys)
     async with LocalCluster(shop.folder / "cluster", definitions=definitions, command=node_command(prelude)) as cluster:
         cluster.start()
@@ -129,6 +133,48 @@ async def wrong_lanes(shop, transactions, prelude=""):
 
 async def test_committed_rows_take_effect_once_and_in_order(shop):
     assert await wrong_lanes(shop, TRANSACTIONS) == []
+
+
+FREEZE_BEFORE_FIRST_DELETE = """
+import os, pathlib, signal
+from fencepost.runtime.sources.relay import Relay
+marker, step = pathlib.Path({marker!r}), Relay.step
+
+async def freeze(*arguments):
+    marker.write_text(str(os.getpid()))
+    signal.raise_signal(signal.SIGSTOP)
+    return await settle(*arguments)
+
+async def freezing_step(relay):
+    global settle
+    table = relay._table
+    settle = type(table).settle.__get__(table)
+    table.settle = settle if marker.exists() else freeze
+    return await step(relay)
+
+Relay.step = freezing_step
+"""
+
+
+@only_postgres  # A frozen leader may hold SQLite's write lock.
+async def test_a_leader_frozen_between_commit_and_delete_repeats_nothing(shop):
+    create_charges(shop)
+    marker = shop.folder / "frozen"
+    command = node_command(FREEZE_BEFORE_FIRST_DELETE.format(marker=str(marker)))
+    definitions = DEFINITIONS.format(keys=shop.keys)
+    async with LocalCluster(shop.folder / "cluster", definitions=definitions, command=command) as cluster:
+        run = Run(shop, cluster)
+        run.insert("a")
+        cluster.start()
+        await until(lambda: marker.exists() and marker.read_text(), within_s=60)
+        [frozen] = [node for node, process in cluster.processes.items() if str(process.pid) == marker.read_text()]
+        await run.drain()
+        successor = await cluster.leader(besides=[frozen])
+        cluster.thaw(frozen)
+        await cluster.caught_up(successor["commit_index"])
+        await run.drain()
+    charged = shop.execute("SELECT number FROM charges WHERE lane = 'a' ORDER BY id")
+    assert [number for (number,) in charged] == run.committed["a"]
 
 
 @only_postgres
