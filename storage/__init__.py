@@ -18,6 +18,8 @@
 ``log_store``       :class:`~.log_store.FileLogStore`, the ``LogStore`` port on files
 ``snapshot_files``  the format of a snapshot file
 ``snapshots``       :class:`~.snapshots.FileSnapshotStore`, the ``SnapshotStore`` port on files
+``volumes``         the files of finished commands that snapshots share
+``intake``          storing a snapshot that arrives as a stream
 ``identity``        :class:`~.identity.DataDirectory`: who a directory belongs to, and its lock
 ``formatting``      formatting an empty directory
 ``reader``          reading a directory without locking it
