@@ -36,6 +36,11 @@ ANSWER_MARGIN_S = 2.0
 _READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
     FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
 
+_END_STALLED = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE (datname, usename, application_name) = (current_database(), session_user, current_setting('application_name'))
+        AND application_name LIKE 'fencepost %' AND state = 'active' AND wait_event = 'ClientRead'
+        AND state_change < clock_timestamp() - interval '{idle_ms} ms'"""
+
 _LOCKED = "see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
 _NEXT_STEPS = {
     "55P03": _LOCKED,
@@ -119,6 +124,7 @@ class PostgresConnection:
         self._begin = BEGIN
         self._direct = True
         """False once there was any sign of a pooler."""
+        self._lock_timed_out = False
         self.place = place_of(url)
         """Where the database is, without the password."""
         self.shortfall = ""
@@ -141,6 +147,8 @@ class PostgresConnection:
         self._begin = f"{BEGIN};{self._local_settings(connection)}"
         try:
             await self._check_server(connection)
+            if self._lock_timed_out:
+                await self._end_stalled_sessions(connection)
             await self._make_tables(connection)
         except BaseException:
             connection.terminate()
@@ -227,6 +235,15 @@ class PostgresConnection:
         self._direct &= row["pid"] == connection.get_server_pid()  # A pooler invents the pid in its handshake.
         self.seqscan = row["enable_seqscan"]
 
+    async def _end_stalled_sessions(self, connection: Any) -> None:
+        """Apply the idle timeout to this resource's other sessions where the server does not.
+
+        Between preparing a statement and executing it, a session counts as active, and no timeout ends it.
+        """
+        self._lock_timed_out = False
+        with self._opening(), contextlib.suppress(self._asyncpg.InsufficientPrivilegeError):
+            await connection.execute(_END_STALLED.format(idle_ms=self._bounds.idle_ns // 1_000_000))
+
     async def _make_tables(self, connection: Any) -> None:
         with self._opening():
             await connection.execute(f"{self._begin}; SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
@@ -312,6 +329,7 @@ class PostgresConnection:
     def unavailable(self, error: BaseException, what: str, *, outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
         """An error that is not an attempt's fault. The message never contains the password."""
         code = sqlstate(error)
+        self._lock_timed_out |= code == "55P03"
         why = f": {str(error) or type(error).__name__}"
         return ResourceUnavailable(
             f"resource {self._name!r}: {self.place} {what}{why}{f' ({code})' if code else ''}",

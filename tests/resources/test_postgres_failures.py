@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import subprocess
@@ -117,6 +118,30 @@ async def test_a_holder_frozen_inside_its_transaction_is_in_the_way_no_longer_th
     await successor.close()
     assert {(outcome.status, outcome.replayed) for outcome in outcomes} == {(AttemptStatus.SUCCEEDED, False)}
     assert world(postgres) == [f"a{index}" for index in range(1, 11)]
+
+
+async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(postgres: PostgresServer) -> None:
+    """The server counts it as active, so none of its timeouts applies. Other programs in that state are spared."""
+    subject = PostgresSubject(postgres)
+    stalled, successor = subject.node(), subject.node(bounds=PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS))
+    await stalled.open()
+    await stalled.claim(token(1), "n1")
+    bystander, session = await asyncpg.connect(postgres.url), await stalled._connection.open()
+    try:
+        await bystander.prepare("SELECT 1")
+        await session.execute(f"{stalled._connection._begin}; SELECT 1 FROM fencepost.fence FOR UPDATE")
+        await session.prepare("SELECT 1")
+        for _ in range(75):  # Lock waits that together outlast the stalled session's timeouts.
+            with contextlib.suppress(ResourceUnavailable):
+                previous = await successor.claim(token(2), "n2")
+                break
+        else:
+            pytest.fail("the stalled leader still holds the fence")
+        assert previous.token == token(1)
+        assert await bystander.fetchval("SELECT 7") == 7
+    finally:
+        for each in (bystander, stalled, successor):
+            await each.close()
 
 
 async def test_a_wait_for_the_fence_is_bounded_and_says_so(postgres: PostgresServer) -> None:
