@@ -28,19 +28,25 @@ def committed_entries(logs: Mapping[str, Recovered]) -> tuple[list[Entry], list[
     """
     index = committed_index(logs)
     # The most up-to-date log holds every committed entry (Raft thesis section 3.6.3).
-    name, reference = max(logs.items(), key=lambda item: (item[1].last_term, item[1].last_index))
+    ranked = sorted(logs.items(), key=lambda item: _position(item[1]), reverse=True)
+    name, reference = ranked[0]
     entries = {entry.index: entry for entry in reference.entries if entry.index <= index}
     problems = []
     if reference.last_index < index:
         problems.append(
             f"index {index} was committed, and {name}, the most up-to-date log, ends at {reference.last_index}"
         )
-    for node, log in logs.items():
+    for node, log in ranked:
+        # A node that was down may end in uncommitted entries of an old term. They are harmless if it cannot be elected.
+        voters = sum(_position(other) <= _position(log) for other in logs.values())
+        stale = log.last_term < reference.last_term and voters <= len(logs) // 2
         for theirs in log.entries:
             if theirs.index <= reference.previous_index:
                 mine = entries.setdefault(theirs.index, theirs)
             else:
                 mine = entries.get(theirs.index, theirs)
+            if stale and theirs.index > log.commit_index and mine.term != theirs.term:
+                break
             if mine != theirs:
                 problems.append(
                     f"{name} and {node} disagree about the committed entry {mine.index}: "
@@ -48,3 +54,7 @@ def committed_entries(logs: Mapping[str, Recovered]) -> tuple[list[Entry], list[
                 )
                 break
     return [entries[index] for index in sorted(entries)], problems
+
+
+def _position(log: Recovered) -> tuple[int, int]:
+    return log.last_term, log.last_index

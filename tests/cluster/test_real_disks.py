@@ -178,6 +178,7 @@ async def test_s13_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
         await cluster.ready()
         await load.answered(len(load.answers) + 50)
         assert load.errors == {}
+        await cluster.caught_up((await cluster.ready())["commit_index"])
     await cluster.stop()
     assert audit(cluster, load.answers).problems == []
 

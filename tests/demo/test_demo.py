@@ -299,6 +299,26 @@ def test_what_is_committed_by_the_logs_alone(logs: tuple[list[int], ...], index:
     assert len(committed_entries(found)[0]) == index
 
 
+@pytest.mark.parametrize(
+    ("second", "third", "disagreeing"),
+    [
+        pytest.param(_log([1, 3, 3]), _log([1, 1, 1, 1], 1), [], id="uncommitted tail of a killed leader"),
+        pytest.param(_log([1, 3, 3]), _log([1, 1], 2), ["n3"], id="committed on both sides"),
+        pytest.param(_log([1, 3, 3]), _log([1, 1, 3]), ["n3"], id="followed the newest leader"),
+        pytest.param(_log([1]), _log([1, 2]), ["n3"], id="could still be elected"),
+    ],
+)
+def test_a_conflicting_entry_is_harmless_only_if_it_can_never_be_committed(second, third, disagreeing):
+    entries, problems = committed_entries({"n1": _log([1, 3, 3], 3), "n2": second, "n3": third})
+    assert [entry.term for entry in entries] == [1, 3, 3]
+    assert [problem.split()[2] for problem in problems] == disagreeing
+
+
+def test_compacted_entries_are_taken_from_the_most_up_to_date_log_that_has_them():
+    whole = _log([1, 3, 3], 3)
+    assert committed_entries({"n1": _log([1, 1], 1), "n2": _compacted(whole, 2), "n3": whole}) == (whole.entries, [])
+
+
 def test_a_recorded_commit_index_counts() -> None:
     logs = {"n1": _log([1, 2], 1), "n2": _log([1, 2]), "n3": _log([1, 3])}
     assert committed_index(logs) == 1
