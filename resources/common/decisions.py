@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
 
+from ...raft.core.entry import new_tuple
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
-from .outcomes import BEHIND, Known, doubt, replay, superseded
+from .outcomes import BEHIND, Known, doubt, replay, succeeded, superseded
 
 Place = tuple[int, int]
 """(incarnation, log index): indexes are comparable only within one incarnation."""
@@ -33,6 +36,33 @@ class Decisions:
     @property
     def all_applied(self) -> bool:
         return len(self.applied) == len(self.attempts)
+
+    def are_all_due(self) -> bool:
+        """Whether no attempt is a repeat or out of order, which is the common case. Ask before deciding any."""
+        if self.known or any(self.floor) or len({each.operation_id for each in self.attempts}) < len(self.attempts):
+            return False
+        reached = dict(self.reached)
+        for attempt in [each for each in self.attempts if each.lane]:
+            place = (self._incarnation, attempt.index)
+            if place <= reached.get(attempt.lane, self.floor):
+                return False
+            reached[attempt.lane] = place
+        return True
+
+    def runs(self) -> Iterator[tuple[int, list[Attempt]]]:
+        """Consecutive attempts of one effect, with the position of the first."""
+        start = 0
+        for _, group in groupby(self.attempts, attrgetter("effect")):
+            yield start, (run := list(group))
+            start += len(run)
+
+    def succeed(self, start: int, results: list[bytes]) -> None:
+        """Decide consecutive attempts at once. Requires :meth:`are_all_due`, and that no lane is blocked."""
+        part = slice(start, start + len(results))
+        attempts, outcomes = self.attempts[part], {result: succeeded(result) for result in set(results)}
+        self.outcomes[part] = [outcomes[result] for result in results]
+        self.applied += zip(attempts, results, strict=True)
+        self.moved |= {each.lane: each.index for each in attempts if each.lane}
 
     def is_due(self, position: int) -> bool:
         """Whether the attempt must be executed. Otherwise it has its outcome."""
@@ -62,7 +92,7 @@ class Decisions:
             if lane:
                 self.blocked.add(lane)
         elif not outcome.replayed:
-            self.known[attempt.operation_id] = Known(attempt.digest, outcome.result)
+            self.known[attempt.operation_id] = new_tuple(Known, (attempt.digest, outcome.result))
             self.applied.append((attempt, outcome.result))
             if lane:
                 self.reached[lane] = (self._incarnation, attempt.index)

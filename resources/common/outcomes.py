@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ...raft.core.entry import new_tuple
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
 
 RESULT_BYTES_MAX = 64 * 1024
@@ -21,7 +22,7 @@ class Known(NamedTuple):
 
 
 def succeeded(result: bytes) -> AttemptOutcome:
-    return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", False)
+    return new_tuple(AttemptOutcome, (AttemptStatus.SUCCEEDED, result, "", False, 0))
 
 
 def failed(error: Exception | str, *, replayed: bool = False) -> AttemptOutcome:

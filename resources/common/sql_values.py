@@ -7,6 +7,7 @@ import json
 import math
 from collections.abc import Callable, Sequence
 from decimal import Decimal
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -39,6 +40,18 @@ def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, An
             raise NotBindable(f"the payload has no {name!r}, which the SQL needs as :{name} (it has {known})")
         found[name] = fit(name, fields[name])
     return found
+
+
+def columns_of(names: Sequence[str], attempts: Sequence[Attempt]) -> list[list[Any]]:
+    """For each parameter, its unconverted value in every attempt. Raises :class:`NotBindable` without details."""
+    try:
+        fields = [parse(each.payload) for each in attempts] if set(names) - _BUILT_IN.keys() else []
+        return [
+            list(map(attrgetter(_BUILT_IN[name]), attempts)) if name in _BUILT_IN else [each[name] for each in fields]
+            for name in names
+        ]
+    except (InvalidValue, KeyError, TypeError) as error:
+        raise NotBindable("a payload is not an object with every parameter") from error
 
 
 def _fields(payload: bytes) -> dict[str, Any]:

@@ -38,14 +38,21 @@ class Batch:
         self._alone = alone
         self._run: _Run | None = None
         self._failures = 0
+        self._plain = False
+        """Every attempt will be executed and succeed, or the batch raises."""
 
     async def run(self, statements: Mapping[str, Statement]) -> None:
         """Raises :class:`Again`, or an error that is about the server and not about an attempt."""
         decisions = self._decisions
+        self._plain = plain = (
+            not self._careful
+            and statements.keys() >= {attempt.effect for attempt in decisions.attempts}
+            and decisions.are_all_due()
+        )
         for position, attempt in enumerate(decisions.attempts):
-            if self._run and self._run.bears_on(attempt, decisions):
+            if not plain and self._run and self._run.bears_on(attempt, decisions):
                 await self._send()
-            if decisions.is_due(position):
+            if plain or decisions.is_due(position):
                 statement = statements.get(attempt.effect)
                 outcome = await self._queue(statement, position, attempt) if statement else unknown_effect(attempt)
                 if outcome is not None:
@@ -95,6 +102,9 @@ class Batch:
 
     async def _exchange(self, run: _Run, positions: list[int]) -> None:
         results = await run.statement.run(self._session, [run.values[position] for position in positions])
+        if self._plain:
+            self._decisions.succeed(positions[0], results)
+            return
         for position, result in zip(positions, results, strict=True):
             self._decisions.decide(position, succeeded(result))
 

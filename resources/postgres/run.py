@@ -75,7 +75,7 @@ class Runs:
             self._length = min(2 * self._length, RUN_LENGTH_MAX)
         found: list[list[dict[str, Any]]] = [[] for _ in values]
         for row in rows:
-            found[row[-1]].append(dict(zip(self._names, row.values(), strict=False)))
+            found[row[-1]].append(dict(zip(self._names, row.values(), strict=False)) if self._names else {})
         return found
 
 
@@ -100,7 +100,7 @@ def size_of(values: Sequence[Any]) -> int:
             size += 8 + (len(value) if value.isascii() else 4 * len(value))
         elif isinstance(value, bytes):
             size += 8 + len(value)
-        elif isinstance(value, list | tuple):
+        elif type(value) is not int and isinstance(value, list | tuple):
             size += size_of(value)
         else:
             size += 24

@@ -212,8 +212,8 @@ class SqliteResource(LedgerAdapter):
 
     def _think(self, attempts: Sequence[Attempt]) -> None:
         """The declared pause, before the transaction: a frozen holder must not hold the write lock."""
-        known = self._effects
-        pause_ns = max((known[attempt.effect].think_ns for attempt in attempts if attempt.effect in known), default=0)
+        effects = self._effects.keys() & {attempt.effect for attempt in attempts}
+        pause_ns = max((self._effects[effect].think_ns for effect in effects), default=0)
         if pause_ns:
             self._pause(pause_ns / 1e9)
 
@@ -305,5 +305,5 @@ class SqliteResource(LedgerAdapter):
 
     def _record(self, connection: sqlite3.Connection, token: FencingToken, holder: str, batch: Decisions) -> None:
         tables.WRITE_OPERATIONS.execute(connection, operation_rows(batch), self.name, *token, holder, self._time_ns())
-        moved = [(self.name, lane, token.incarnation, index) for lane, index in batch.moved.items()]
-        connection.executemany(tables.WRITE_LANE, moved)
+        if moved := [(self.name, lane, token.incarnation, index) for lane, index in batch.moved.items()]:
+            connection.executemany(tables.WRITE_LANE, moved)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt, AttemptOutcome
@@ -20,7 +20,6 @@ from ..common.payload_template import NotBindable
 from ..common.sql_ledger import Again
 from .connection import primary_code
 from .effect import Statement, TableMissing
-from .values import is_long_number
 
 STEPS_PER_CHECK = 100_000
 """Virtual machine instructions between checks of the time limit: a few milliseconds."""
@@ -37,7 +36,7 @@ _DEFINITE = (
     NotBindable,
 )
 """This attempt failed by itself, and would fail again."""
-_ONE_ROW = succeeded(b'{"rows":1}')
+_ONE_ROW = b'{"rows":1}'
 
 
 class Batch:
@@ -55,21 +54,22 @@ class Batch:
         self._deadline_ns = 0
         self._decided: dict[int, AttemptOutcome] = {}
         """Attempts that aborted the whole transaction, by position."""
-        self._queued: Statement | None = None
-        self._rows: list[Iterable[object]] = []
 
     def run(self, connection: sqlite3.Connection, decisions: Decisions) -> None:
         """Raises :class:`Again`, or an ``OperationalError`` that is about the file and not about an attempt."""
         connection.set_progress_handler(self._is_overdue, STEPS_PER_CHECK)
         try:
-            for position, attempt in enumerate(self.attempts):
-                if decisions.is_due(position):
-                    self._deadline_ns = 0
-                    outcome = self._decided.get(position) or self._attempt(connection, position, attempt)
-                    decisions.decide(position, outcome)
-            self._flush(connection)
+            merging = not self.careful and decisions.are_all_due()
+            for start, run in decisions.runs():
+                if merging and not decisions.blocked and self._insert_all(connection, run):
+                    decisions.succeed(start, [_ONE_ROW] * len(run))
+                    continue
+                for position, attempt in enumerate(run, start):
+                    if decisions.is_due(position):
+                        self._deadline_ns = 0
+                        outcome = self._decided.get(position) or self._attempt(connection, position, attempt)
+                        decisions.decide(position, outcome)
         finally:
-            self._queued, self._rows = None, []
             connection.set_progress_handler(None, 0)
 
     def _is_overdue(self) -> bool:
@@ -91,13 +91,6 @@ class Batch:
         except (TableMissing, ConfigurationError) as error:
             # The command waits, since the table can be created or the SQL corrected.
             return waits(str(error))
-        if statement.multi and not self.careful and not any(map(is_long_number, parameters.values())):
-            if statement is not self._queued:
-                self._flush(connection)
-                self._queued = statement
-            self._rows.append(parameters.values())
-            return _ONE_ROW
-        self._flush(connection)
         if self.careful:
             connection.execute("SAVEPOINT attempt")
         try:
@@ -108,20 +101,22 @@ class Batch:
             connection.execute("RELEASE attempt")
         return outcome
 
-    def _flush(self, connection: sqlite3.Connection) -> None:
-        """Insert the queued rows. Their attempts already count as successful, so anything else raises ``Again``."""
-        statement, rows = self._queued, self._rows
-        if statement is None or statement.multi is None:
-            return
-        self._queued, self._rows = None, []
+    def _insert_all(self, connection: sqlite3.Connection, run: list[Attempt]) -> bool:
+        """Insert one row for each attempt, or raise ``Again``. False, with nothing done, if they cannot be merged."""
+        statement = self._statements.get(run[0].effect)
+        if statement is None or not statement.checked or statement.multi is None:
+            return False
+        self._deadline_ns = 0
         try:
-            inserted = statement.multi.execute(connection, rows)
+            inserted = statement.multi.execute(connection, statement.bind_all(run))
+        except NotBindable:
+            return False
         except (sqlite3.OperationalError, *_DEFINITE) as error:
             raise Again from error
-        self._deadline_ns = 0
-        if inserted != len(rows):
+        if inserted != len(run):
             statement.multi = None  # A view, trigger or conflict clause skips rows.
             raise Again
+        return True
 
     def _undo(
         self, connection: sqlite3.Connection, position: int, statement: Statement, error: Exception

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import sqlite3
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,11 +13,11 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ..common.errors import unusable
 from ..common.settings import PAUSE, SQL, setting
-from ..common.sql_values import parameters_of, result_keys, result_of
+from ..common.sql_values import columns_of, parameters_of, result_keys, result_of
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert
 from .tables import TABLE_PREFIX
-from .values import check_stored, fit, is_long_number
+from .values import check_stored, fit, fit_column, is_long_number
 
 _STATEMENTS = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH")
 _FIRST_WORD = re.compile(r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*([A-Za-z]+)", re.DOTALL)
@@ -105,6 +106,12 @@ class Statement:
         if self._names is None:
             raise AssertionError("bind before check")
         return parameters_of(self._names, attempt, fit)
+
+    def bind_all(self, attempts: Sequence[Attempt]) -> list[tuple[Any, ...]]:
+        """A row of parameters for each attempt. Raises :class:`NotBindable` if any must be executed on its own."""
+        if not self._names:
+            return [()] * len(attempts)
+        return list(zip(*map(fit_column, self._names, columns_of(self._names, attempts)), strict=True))
 
     def run(self, connection: sqlite3.Connection, parameters: dict[str, Any]) -> bytes:
         """Run once and return the result as JSON: the row of a RETURNING, or ``{"rows": count}``."""

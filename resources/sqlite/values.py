@@ -9,6 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 from ...raft.values import encode, shown
+from ..common.payload_template import NotBindable
 from ..common.sql_values import keeps_digits, misfit
 
 _SAFE_DIGITS = 15
@@ -46,6 +47,16 @@ def is_long_number(value: Any) -> bool:
     if text >= ":":  # The common case: it starts with a letter.
         return False
     return (len(text) > _SAFE_DIGITS or "e" in text.lower()) and _NUMBER.fullmatch(text) is not None
+
+
+def fit_column(name: str, values: list[Any]) -> list[Any]:
+    """:func:`fit` for many values. Also raises :class:`NotBindable` for a long number, which must be read back."""
+    if set(map(type, values)) == {int} and max(map(abs, values)) <= 1 << 53:
+        return values
+    values = [each if type(each) is str else fit(name, each) for each in values]
+    if any(map(is_long_number, values)):
+        raise NotBindable(f"{name!r} has a number that its column may round")
+    return values
 
 
 def check_stored(name: str, value: Any, row: Sequence[Any]) -> None:

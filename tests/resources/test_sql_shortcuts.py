@@ -53,6 +53,27 @@ def test_inserts_of_different_effects_keep_their_statements_and_order(lite):
     assert lite.sql("SELECT * FROM t ORDER BY rowid") == rows
 
 
+@pytest.mark.parametrize(
+    ("change", "statuses", "rows"),
+    [
+        ({}, "SSS", [1, 2, 3]),
+        ({"operation_id": "op1"}, "SFN", [1]),
+        ({"index": 51}, "SFN", [1]),
+        ({"effect": "unknown"}, "SNN", [1]),
+        *[({"payload": payload}, "SFN", [1]) for payload in (b"{}", b'["v"]', b'"v"', b"null", b"{")],
+    ],
+)
+def test_one_irregular_attempt_is_noticed_in_a_batch_of_new_ones(db, change, statuses, rows):
+    resource = db.effect(INSERT, schema="CREATE TABLE t (v integer)")
+    attempts = [attempt_of({"v": number}, f"op{number}", 50 + number, lane="x") for number in (1, 2, 3)]
+    attempts[1] = attempts[1]._replace(**change)
+    outcomes = db.run(resource.execute(token(1), "n1", attempts))
+    assert "".join(each.status.name[0] for each in outcomes) == statuses
+    (late,) = db.run(resource.execute(token(1), "n1", [attempt_of({"v": 9}, "late", 50 + rows[-1], lane="x")]))
+    assert late.error.startswith("LANE_SUPERSEDED")
+    assert db.sql("SELECT v FROM t ORDER BY v") == [(each,) for each in rows]
+
+
 COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT count(*) FROM t) WHERE n IS NULL; END"
 
 
@@ -72,9 +93,12 @@ COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT co
         ("(v, n)", "INSERT INTO t VALUES (':v?', :v);"),
     ],
 )
-def test_merged_inserts_end_as_they_would_one_by_one(lite, table, sql):
+@pytest.mark.parametrize(
+    "values",
+    [(1, 2.5, '"3"', 4, 5, 5, 6, 7, 8), (1, 2.5, '"3"', 4, 5, 5, 6, 7, 2**53 + 1, 8), (4, -(2**53) - 1), (4, "[1]")],
+)
+def test_merged_inserts_end_as_they_would_one_by_one(lite, table, sql, values):
     lite.effect(sql, schema=f"CREATE TABLE t {table}", foreign_keys="REFERENCES" in table)
-    values = (1, 2.5, '"3"', 4, 5, 5, 6, 7, 2**53 + 1, 8)
     together = lite.send(*values), repr(lite.sql("SELECT * FROM t"))
     lite.sql("DELETE FROM t")
     lite.effect(f"/* not merged */ {sql}", foreign_keys="REFERENCES" in table)
