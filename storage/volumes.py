@@ -71,6 +71,7 @@ class VolumeFiles:
             with closing(create_anew(self._disk, temporary)) as file:
                 write_fully(file, 0, [data])
                 file.sync()
+                file.drop_cache()  # It is rarely read, and the next volume can reuse the pages.
             self._disk.rename(temporary, self.path(name))
             self._disk.sync_directory(self._folder)
         except OSError as error:
