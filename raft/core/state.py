@@ -325,10 +325,11 @@ class RaftState:
 
     def _note_configurations(self, entries: list[Entry]) -> bool:
         """A configuration is in force as soon as it is in the log (thesis section 4.1)."""
+        kind = int(EntryKind.CONFIGURATION)
         found = [
             (entry.index, decode_configuration(entry.data))
             for entry in entries
-            if entry.kind == EntryKind.CONFIGURATION and entry.index > self._configurations[-1][0]
+            if entry.kind == kind and entry.index > self._configurations[-1][0]
         ]
         self._configurations += found
         return bool(found)

@@ -49,6 +49,8 @@ class Archive:
         """The last failed read. The node must stop, since it no longer knows every id."""
         self._buckets: list[bytes] = []
         """Records by the low bits of their hash, oldest first. Bytes, because a bytearray costs another cache miss."""
+        self._highest: dict[int, str] = {}
+        """By length, the highest id ever archived. New UUIDv7s and counters exceed it, and so skip the buckets."""
         self._lows: deque[Block] = deque()
         """The blocks after the first whose lowest index is below that of all later ones."""
         self._front: tuple[Head, list[Run]] = Head([], [], []), []
@@ -89,6 +91,7 @@ class Archive:
             self._front = _spread(head)
         self.blocks[number] = block
         self.count += len(head.ids)
+        self._highest = {len(each): each for each in sorted([*self._highest.values(), *head.ids])}
         for hashed in map(hash, head.ids):
             buckets[hashed & _BUCKET_MASK] += pack(hashed, number)
 
@@ -105,7 +108,7 @@ class Archive:
 
     def get(self, operation_id: str) -> Operation | None:
         """A copy of the operation with that id."""
-        if not self.count:
+        if not self.count or operation_id > self._highest.get(len(operation_id), ""):
             return None
         hashed = hash(operation_id)
         bucket = self._buckets[hashed & _BUCKET_MASK]

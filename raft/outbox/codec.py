@@ -6,6 +6,7 @@ The client encodes a submission once, and the same bytes are appended, replicate
 from __future__ import annotations
 
 import hashlib
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
@@ -322,5 +323,12 @@ def digest(command: Command) -> bytes:
 
 
 def digest_fields(resource: str, effect: str, lane: str, payload: bytes) -> bytes:
+    hashed = _hashed_names(resource, effect, lane).copy()
+    hashed.update(payload)
+    return hashed.digest()
+
+
+@lru_cache(maxsize=1024)
+def _hashed_names(resource: str, effect: str, lane: str) -> hashlib.blake2b:
     head = f"{len(resource)}:{len(effect)}:{len(lane)}:{resource}{effect}{lane}"
-    return hashlib.blake2b(head.encode() + payload, digest_size=16).digest()
+    return hashlib.blake2b(head.encode(), digest_size=16)

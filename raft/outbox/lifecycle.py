@@ -135,8 +135,9 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
         ids[operation_id] = part[index] = pending[index] = operation = Operation(
-            operation_id, resource, effect, lane, payload, b"", index, term, time_ns, rows=_NO_ROWS, place=index
-        )
+            operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
+            _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
+        )  # fmt: skip
         counts[_COMMITTED] += 1
         results.append(new_tuple(SubmitResult, (operation, False, False)))
         if time_ns >= due_ns:

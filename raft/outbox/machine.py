@@ -7,6 +7,8 @@ so an entry that a deposed leader prepared can still become a no-op.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import reduce
+from operator import attrgetter
 from typing import Any
 
 from google_crc32c import extend as crc_extend
@@ -23,6 +25,7 @@ from .state_digest import digest_of
 __all__ = ["Expired", "OutboxMachine", "SubmitResult"]
 
 _NEVER = 1 << 64
+_data = attrgetter("data")
 
 _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.SUBMIT: lifecycle.apply_command,
@@ -65,9 +68,9 @@ class OutboxMachine(OutboxState):
             if len(results) == start:
                 decoded = codec.decode(entry.data, plain=True)
                 results.append(_RULES[entry.data[1]](self, entry, decoded))
+            entry = entries[len(results) - 1]
             if self.compact:
-                for entry in entries[start : len(results)]:  # Leaves ``entry`` at the last one.
-                    self.inputs = crc_extend(self.inputs, entry[4])
+                self.inputs = reduce(crc_extend, map(_data, entries[start : len(results)]), self.inputs)
                 if len(self.ended) > ended:
                     seal(self, len(self.ended) - ended)
             self.last_applied = entry.index

@@ -177,6 +177,14 @@ def test_a_new_id_reads_nothing():
     for volume in machine.archive.volumes:
         volume.read = None
     assert len(finish(machine, 100).operations) == 200
+    assert not any(f"no{number}" in machine.operations for number in range(200))
+
+
+def test_an_id_above_all_of_its_length_needs_no_lookup():
+    kept = finish(compact_machine(), 100).archive
+    assert [kept.get(name).index for name in ("op9", "op99", "op100")] == [9, 99, 100]
+    kept._buckets = None
+    assert kept.get("op200") is None
 
 
 def test_ids_with_equal_hashes_are_told_apart(monkeypatch):
@@ -246,6 +254,8 @@ def test_forgetting_is_paced_and_leaves_nothing():
         (sealing._take, "sorted(group, key=_index)", "list(group)"),
         (blocks.encode_block, "groupby(operations, _shared)", "((_shared(each), [each]) for each in operations[::-1])"),
         (archive.Archive.register, "self._lows[-1].indexes[0] > block.indexes[0]", "False"),
+        (archive.Archive.register, "*self._highest.values(), ", ""),
+        (archive.Archive.get, "operation_id > self", "operation_id >= self"),
         (archive.Archive.forget_oldest, "[size:]", "[:0]; buckets[:] = [b''] * len(buckets)"),
         (retention.forget_run, "latest_believed_ns(ids, run.submitted_ns)", "0"),
         (snapshot._load_archive, "head.unsealed", "0"),
