@@ -88,7 +88,7 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
         raise TypeError(f"resource {resource!r} returned {outcomes!r:.200} for {count} attempts")
     fitting: list[AttemptOutcome] = []
     for outcome in outcomes:
-        if not _fits(outcome):
+        if not (fitting and outcome is fitting[-1]) and not _fits(outcome):
             raise TypeError(f"resource {resource!r} returned {outcome!r:.200} for an attempt")
         if len(outcome.result) > RESULT_BYTES_MAX:
             _LOG.warning("result too large, not kept", resource=resource, bytes=len(outcome.result))

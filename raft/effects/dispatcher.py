@@ -23,6 +23,8 @@ from .queue import DispatchQueue
 
 BUSY_NS = 50_000_000
 """For this long after a successful batch, more are expected and log writes are worth sharing."""
+PACE_NS = 10_000_000
+"""A busy fenced resource gets one partial batch in this time, unless a client waits for an outcome."""
 
 _LOG = get_logger("fencepost.effects")
 _SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(Verdict.SUCCEEDED)
@@ -64,6 +66,7 @@ class Dispatcher:
         self._suspended = True
         self._batch_max = dispatch_policy.slow_start
         self._busy_until_ns = 0
+        self._paced_until_ns = 0
         self._suspects = Suspects()
         horizons = (dispatch_policy.horizon_ns, getattr(resource, "retry_horizon_ns", 0))
         self._retry_horizon_ns: int = min(filter(None, horizons), default=0)
@@ -100,12 +103,15 @@ class Dispatcher:
     # -- dispatching ------------------------------------------------------------------------------
 
     def pump(self) -> int:
-        """Start as many batches as the concurrency allows. Returns the cluster time of the next retry, or 0."""
+        """Start as many batches as the concurrency allows. Returns the cluster time at which more is due, or 0."""
         if self._suspended:
             return 0
         queue = self.queue
         if queue.is_empty:
             return 0  # The common case, checked on every turn.
+        now = self._context.clock.monotonic_ns()
+        if now < self._paced_until_ns and not self._proposer.outcomes_awaited():
+            return self._cluster_time_ns() + self._paced_until_ns - now
         queue.wake(self._cluster_time_ns())
         others = self._managed.executing - self._executing
         while queue.has_ready and self._running + others < self._concurrency():
@@ -113,7 +119,8 @@ class Dispatcher:
                 break
             operations = queue.take(min(self._batch_max, self._resource.batch_limit), self._suspects.isolated)
             if operations:  # Empty if everything that was ready has finished meanwhile.
-                self._start(operations)
+                batch = self._start(operations)
+                self._paced_until_ns = now + PACE_NS if batch.deferred and queue.ran_dry else 0
         return queue.next_wake_ns()
 
     def _concurrency(self) -> int:
@@ -133,7 +140,7 @@ class Dispatcher:
         term = self._authority.token.term
         return not self._resource.dedupes_by_place and all(each.term == term for each in operations)
 
-    def _start(self, operations: list[Operation]) -> None:
+    def _start(self, operations: list[Operation]) -> Batch:
         attempts = [
             attempt_of(each, each.attempt + 1, age_ns(each, self._latest_time_ns(each)) if each.attempt else 0)
             for each in operations
@@ -154,6 +161,7 @@ class Dispatcher:
         )
         if batch.beside:
             self._execute(batch)
+        return batch
 
     def _execute(self, batch: Batch) -> None:
         if not self._authority.valid():

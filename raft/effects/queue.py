@@ -42,6 +42,8 @@ class DispatchQueue:
         self._waiting: list[tuple[int, int, int, Operation | str]] = []
         """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
         self._waited = 0
+        self.ran_dry = False
+        """The last batch took all that was ready, and had room for more."""
         self._standing: set[str] = set()
         """Blocked lanes."""
         self._retrying: dict[str, Operation] = {}
@@ -205,6 +207,7 @@ class DispatchQueue:
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)
+        self.ran_dry = len(batch) < limit and room > 0 and not ready
         return batch
 
     def _head_id(self, item: Operation | str) -> str:

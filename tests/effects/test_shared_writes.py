@@ -3,6 +3,7 @@
 import pytest
 
 from fencepost.raft.effects import queue
+from fencepost.raft.effects.dispatcher import PACE_NS
 from fencepost.raft.node.loop import DEFERRAL_NS
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Guarantee, Wait
@@ -51,6 +52,39 @@ def test_dispatch_and_outcome_share_one_write_which_waits_only_if_no_client_does
         assert leader.raft.write_sequence == writes + 2
         assert [row.state for row in operation.history] == ["committed", "dispatched", "succeeded"]
         assert (operation.finished_ns - operation.submitted_ns >= DEFERRAL_NS) is (wait is Wait.COMMITTED)
+
+
+@pytest.mark.parametrize(
+    ("spec", "wait", "paced"),
+    [({}, Wait.COMMITTED, True), ({}, Wait.DONE, False), ({"guarantee": Guarantee.KEYED}, Wait.COMMITTED, False)],
+)
+def test_a_busy_fenced_resource_collects_commands_that_nobody_waits_for(spec, wait, paced):
+    with World(ResourceSpec(**spec)) as world:
+        leader, started = busy_leader(world), {}
+
+        def submit(_, attempts):
+            started[attempts[0].operation_id] = leader.loop.now()
+            if "b" not in started:
+                world.submit(leader, "b", wait=wait)
+
+        leader.resource.watch = submit
+        world.submit(leader, "a", wait=wait)
+        world.until(lambda: "b" in started)
+        gap_ns = started["b"] - started["a"]
+        assert gap_ns == pytest.approx(PACE_NS, rel=0.01) if paced else gap_ns < PACE_NS * 0.9
+
+
+def test_a_backlog_is_not_paced(monkeypatch):
+    monkeypatch.setattr(queue, "BATCH_BYTES_MAX", 250)
+    with World() as world:
+        leader, started = busy_leader(world), []
+        leader.resource.watch = lambda *_: started.append(leader.loop.now())
+        for lane in ("", "one"):
+            started.clear()
+            ids = [f"{lane}-{number}" for number in range(9)]
+            world.submit(leader, *ids, lane=lane, payload=b"1" * 100, wait=Wait.COMMITTED)
+            world.until(lambda: len(started) == 3)
+            assert started[-1] - started[0] < PACE_NS
 
 
 @pytest.mark.parametrize("crash", [False, True])
