@@ -210,7 +210,8 @@ class AssembledNode:
         loop.observe(self.levels)
         loop.observe(self.gate)
         log = CommandLog(loop, settings.log_commands)
-        for observer in (self.peers, self.effects, self.service, self.divergence, self.measures, self.events, log):
+        # Answers go out before effects are started, so that clients work meanwhile.
+        for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
         self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
         if ports.sources:

@@ -13,6 +13,7 @@ from ..core.errors import FencepostError
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.token import FencingToken, token_json
 from ..logs import get_logger
+from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import Operation, OperationState
@@ -138,6 +139,9 @@ class EffectsCoordinator:
             self._arm_wake(wake_ns, self._node_loop.cluster_time_ns())
         if self._when_idle and tenure.idle:
             self._notify_idle()
+
+    def commands_changed(self, changes: Changes) -> None:
+        pass  # The queues need submissions and changes in log order, which ``applied`` has.
 
     def restored(self, snapshot: Snapshot) -> None:
         pass  # Only a follower's state is replaced, and a follower holds no command.

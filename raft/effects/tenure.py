@@ -7,7 +7,7 @@ from typing import Any
 
 from ..core.entry import Entry
 from ..core.token import token_json
-from ..outbox.codec import INTERVENTIONS, REDRIVE, RESOLVE, Election
+from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, Election
 from ..outbox.machine import SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Answered
@@ -18,6 +18,8 @@ from .deadlines import Deadlines
 from .proposing import propose
 from .resource_session import ResourceSession
 from .timeouts import ASK_TIMEOUT_S
+
+_IN_DOUBT = OperationState.IN_DOUBT
 
 
 class Tenure:
@@ -79,6 +81,8 @@ class Tenure:
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         filled = self.entries_applied(entries[-1].index)
+        if not any(results):
+            return
         for entry, result in zip(entries, results, strict=True):
             if type(result) is SubmitResult and not result.replayed and not result.reused:
                 operation = result.operation
@@ -90,7 +94,7 @@ class Tenure:
                         self._nothing_waited = False
                         self._stages.begun("first-effect", self._context.clock.monotonic_ns())
                     session.dispatcher.queue.offer(operation)
-            elif type(result) is list and result and result[0].resource not in filled:
+            elif type(result) is list and result and entry.data[1] != DISPATCH and result[0].resource not in filled:
                 self._changed(entry.data[1], result)
 
     def _changed(self, kind: int, operations: list[Operation]) -> None:
@@ -99,12 +103,12 @@ class Tenure:
         if session is None:
             return
         standing = kind in INTERVENTIONS or any(each.dispatcher.queue.has_standing for each in self._sessions.values())
-        for operation in operations:
+        for operation in operations if standing else [each for each in operations if each.state is _IN_DOUBT]:
             if session.filled and kind == REDRIVE:
                 session.dispatcher.queue.redriven(operation)
             elif session.filled and standing and (operation.state in TERMINAL or kind == RESOLVE):
                 session.dispatcher.changed(operation)  # Other changes leave it where it is in the queue.
-            if operation.state is OperationState.IN_DOUBT:
+            if operation.state is _IN_DOUBT:
                 session.resolver.consider((operation,))
 
     # -- operator requests ------------------------------------------------------------------------

@@ -9,8 +9,8 @@ from collections import deque
 from enum import StrEnum
 from typing import Any
 
-from ..core.entry import Entry
 from ..logs import get_logger
+from ..outbox.changes import Changes
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from .loop import RaftLoop
 from .observers import LoopObserver
@@ -51,7 +51,7 @@ class CommandLog(LoopObserver):
         self._left_out = 0
         self._reported_at = loop.now() - REPORT_INTERVAL_NS
 
-    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+    def commands_changed(self, changes: Changes) -> None:
         lines = self._lines
         if lines is Lines.NONE or not self._loop.holds_lease():
             return
@@ -59,23 +59,17 @@ class CommandLog(LoopObserver):
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
         self._allowed_at = now
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, OperationState.SUCCEEDED
-        for entry, result in zip(entries, results, strict=True):
-            if type(result) is not list:
+        for operation in changes.settled:
+            success = operation.state is succeeded
+            if unwanted if success else operation.state not in TERMINAL:
                 continue
-            for operation in result:
-                # Dispatch and outcome may have been applied together, and both name the operation.
-                if operation.state not in TERMINAL or operation.rows[-1].index != entry.index:
-                    continue
-                success = operation.state is succeeded
-                if success and unwanted:
-                    continue
-                if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
-                    self._left_out += 1
-                    if self._left_out == 1:
-                        self._report_skipped(now)
-                else:
-                    self._allowed -= success and limited
-                    self._keep(operation)
+            if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
+                self._left_out += 1
+                if self._left_out == 1:
+                    self._report_skipped(now)
+            else:
+                self._allowed -= success and limited
+                self._keep(operation)
         self._report_skipped(now)
 
     def _keep(self, operation: Operation) -> None:

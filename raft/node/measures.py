@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
+from itertools import groupby
+from operator import attrgetter
 
-from ..core.entry import Entry, EntryKind
 from ..core.events import Role, RoleChange, TransferBegun
 from ..measures import LEADERSHIP_BOUNDS_S, Seconds
+from ..outbox.changes import Changes
 from ..outbox.codec import INTERVENTIONS
-from ..outbox.machine import SubmitResult
-from ..outbox.operation import AT_REST, Operation, OperationState
+from ..outbox.operation import OperationState
 from .loop import RaftLoop
 from .observers import LoopObserver
+
+_resource_and_state = attrgetter("resource", "state")
 
 
 class NodeMeasures(LoopObserver):
@@ -65,26 +67,15 @@ class NodeMeasures(LoopObserver):
             self._leader = change.leader
             self.leader_changes += 1
 
-    def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        for entry, result in zip(entries, results, strict=True):
-            if type(result) is SubmitResult:
-                self.submitted += not result.replayed and not result.reused
-            elif type(result) is list and result and entry.kind == EntryKind.OUTBOX:
-                self._count(entry, result)
-
-    def _count(self, entry: Entry, operations: list[Operation]) -> None:
-        resource = operations[0].resource  # An entry is about one resource.
-        decision = INTERVENTIONS.get(entry.data[1])
-        if decision is not None:
-            key = (resource, decision)
-            self.decisions[key] = self.decisions.get(key, 0) + len(operations)
-        ended = self.ended.setdefault(resource, {})
-        index = entry.index
-        for operation in operations:
-            state = operation.state
-            # A later entry of the same batch may have moved it on; count it once, at that entry.
-            if state in AT_REST and operation.rows[-1][0] == index:
-                ended[state] = ended.get(state, 0) + 1
+    def commands_changed(self, changes: Changes) -> None:
+        self.submitted += changes.submitted
+        for kind, operations in changes.changed:
+            if kind in INTERVENTIONS:
+                key = (operations[0].resource, INTERVENTIONS[kind])
+                self.decisions[key] = self.decisions.get(key, 0) + len(operations)
+        for (resource, state), run in groupby(changes.settled, _resource_and_state):
+            ended = self.ended.setdefault(resource, {})
+            ended[state] = ended.get(state, 0) + len(list(run))
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
         self.transfers_begun += 1

@@ -5,6 +5,7 @@ A frame of requests becomes one batch of proposals, and a turn's answers leave i
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from weakref import WeakSet
@@ -12,6 +13,7 @@ from weakref import WeakSet
 from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
+from ..outbox.changes import Changes
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, digest
 from ..outbox.listing import operations_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
@@ -29,6 +31,10 @@ PENDING_MAX = 200_000
 """Unfinished commands beyond this are refused as BUSY, because every node keeps them in memory."""
 
 _DONE = int(AnswerStatus.DONE)
+_UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
+_IN_DOUBT, _LEADER = OperationState.IN_DOUBT, Role.LEADER
+_UNSUCCESSFUL = TERMINAL - {OperationState.SUCCEEDED}
+_STATE_NAMES = {state: state.value for state in OperationState}
 _UNCOMMITTED = "leadership was lost before it committed"
 
 
@@ -59,7 +65,7 @@ class ClientService(LoopObserver):
         self.router = CallRouter(self.reads, queries, slow_queries)
         self._submissions = _SubmissionSink(self)
         self._proposals = _ClientSink(self)
-        self._answers: dict[Connection, list[Answer]] = {}
+        self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
         self._done_waiters: dict[int, list[_DoneWaiter]] = {}
         loop.outcomes_awaited = lambda: bool(self._done_waiters)
         self._done_expire_at = 0
@@ -72,6 +78,8 @@ class ClientService(LoopObserver):
         """Connections closed in this turn, whose waiters are still to be removed."""
         self._gone: WeakSet[Connection] = WeakSet()
         """All closed connections. Their submissions may still commit, and must then leave no waiter."""
+        self._last_waiter: Connection | None = None
+        """A connection known to be open, which saves the slow lookup for the rest of its batch."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
 
@@ -125,9 +133,9 @@ class ClientService(LoopObserver):
                 error = CommandInvalid(f"entry of {len(body)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
                 self._refuse(connection, request_id, error)
             elif len(body) > entry_bytes_max:
-                self.refused([(connection, request_id, Wait.COMMITTED)], "TOO_LARGE", "")
+                self.refused([(connection, request_id, _UNTIL_DONE)], "TOO_LARGE", "")
             else:
-                keys.append((connection, request_id, Wait.COMMITTED))
+                keys.append((connection, request_id, _UNTIL_DONE))
                 data.append(body)
         if keys and self.draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
@@ -141,6 +149,7 @@ class ClientService(LoopObserver):
     def closed(self, connection: Connection) -> None:
         self._answers.pop(connection, None)
         self._gone.add(connection)
+        self._last_waiter = None
         if self._done_waiters:
             self._closed.add(connection)
             self._turn_or_flush()
@@ -169,20 +178,14 @@ class ClientService(LoopObserver):
         elif self._done_waiters and not self._done_expire_at:
             self._done_expire_at = self._loop.now() + 2 * self._loop.raft.options.election_timeout
 
-    def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        if not self._done_waiters:
-            return
-        for result in results:
-            if type(result) is list:
-                for operation in result:
-                    if operation.state in AT_REST:
-                        self._operation_ended(operation)
+    def commands_changed(self, changes: Changes) -> None:
+        if self._done_waiters:
+            self._answer_waiters(changes.settled)
 
     def restored(self, snapshot: Snapshot) -> None:
         """Commands may have finished within the snapshot, so check all that are awaited."""
-        for operation in operations_at(self._machine, sorted(self._done_waiters)):
-            if operation.state in AT_REST:
-                self._operation_ended(operation)
+        awaited = operations_at(self._machine, sorted(self._done_waiters))
+        self._answer_waiters([each for each in awaited if each.state in AT_REST])
 
     def before_turn_ends(self, now: int) -> None:
         if self._machine.archive.failure is not None and not self._loop.stopped:
@@ -193,7 +196,7 @@ class ClientService(LoopObserver):
             self._end_done_waiters("leadership was lost; it is committed, its outcome is not known here")
         answers = self._answers
         if answers:
-            self._answers = {}
+            self._answers = defaultdict(list)
             for connection, batch in answers.items():
                 connection.answer(batch)
 
@@ -222,11 +225,7 @@ class ClientService(LoopObserver):
     # -- answers ----------------------------------------------------------------------------------
 
     def queue(self, connection: Connection, answer: Answer) -> None:
-        batch = self._answers.get(connection)
-        if batch is None:
-            self._answers[connection] = [answer]
-        else:
-            batch.append(answer)
+        self._answers[connection].append(answer)
 
     def answer_all(self, keys: Sequence[_Key], status: AnswerStatus, code: str, detail: str) -> None:
         term = self._loop.raft.current_term
@@ -267,24 +266,26 @@ class ClientService(LoopObserver):
             status = int(AnswerStatus.REFUSED)
             detail = f"operation id {operation.operation_id!r} belongs to another command, at index {operation.index}"
             self.queue(connection, _error_answer(request_id, operation, False, status, "OPERATION_ID_REUSED", detail))
-        elif wait == Wait.DONE and operation.state is OperationState.IN_DOUBT:
+        elif wait != _UNTIL_DONE or operation.state in TERMINAL:
+            self._answers[connection].append(_done_answer(request_id, operation, replayed))
+        elif operation.state is _IN_DOUBT:
             self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
-        elif wait == Wait.DONE and operation.state not in TERMINAL and self._loop.raft.role is not Role.LEADER:
+        elif self._loop.raft.role is not _LEADER:
             # A follower may be partitioned and never learn the outcome.
             self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
-        elif wait == Wait.DONE and operation.state not in TERMINAL:
-            if connection not in self._gone:
-                self._done_waiters.setdefault(operation.index, []).append((connection, request_id, replayed))
-        else:
-            self.queue(connection, _done_answer(request_id, operation, replayed))
+        elif connection is self._last_waiter or connection not in self._gone:
+            self._last_waiter = connection
+            self._done_waiters.setdefault(operation.index, []).append((connection, request_id, replayed))
 
-    def _operation_ended(self, operation: Operation) -> None:
-        """Answer the clients that wait for a command that finished or went in doubt."""
-        for connection, request_id, replayed in self._done_waiters.pop(operation.index, ()):
-            if operation.state in TERMINAL:
-                self.queue(connection, _done_answer(request_id, operation, replayed))
-            else:
-                self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
+    def _answer_waiters(self, settled: list[Operation]) -> None:
+        """Answer the clients that wait for these commands, which finished or went in doubt."""
+        waiters_of, answers = self._done_waiters.pop, self._answers
+        for operation in settled:
+            for connection, request_id, replayed in waiters_of(operation.index, ()):
+                if operation.state in TERMINAL:
+                    answers[connection].append(_done_answer(request_id, operation, replayed))
+                else:
+                    answers[connection].append(_unknown_answer(request_id, operation, replayed, _doubt(operation)))
 
     def _end_done_waiters(self, detail: str) -> None:
         self._done_expire_at = 0
@@ -319,14 +320,14 @@ def _unknown_answer(request_id: int, operation: Operation, replayed: bool, why: 
 
 
 def _done_answer(request_id: int, operation: Operation, replayed: bool) -> Answer:
-    failed = operation.state is not OperationState.SUCCEEDED and operation.state in TERMINAL
+    failed = operation.state in _UNSUCCESSFUL
     fields = (
         request_id,
         _DONE,
         operation.index,
         operation.term,
         replayed,
-        str(operation.state),
+        _STATE_NAMES[operation.state],
         operation.result,
         "COMMAND_FAILED" if failed else "",
         operation.error if failed else "",
@@ -344,17 +345,18 @@ class _ClientSink(ProposalSink):
         self._service.refused(keys, code, leader)
 
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        queue = self._service.queue
+        answers = self._service._answers
         for (connection, request_id, _), entry, result in zip(keys, entries, results, strict=True):
             body = result if type(result) is bytes else b""
-            queue(connection, new_tuple(Answer, (request_id, _DONE, entry.index, entry.term, False, "", body, "", "")))
+            fields = (request_id, _DONE, entry.index, entry.term, False, "", body, "", "")
+            answers[connection].append(new_tuple(Answer, fields))
 
     def lost(self, keys: Sequence[_Key]) -> None:
-        keys = [key for key in keys if key[_WAIT] != Wait.ACCEPTED]
+        keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[_Key]) -> None:
-        keys = [key for key in keys if key[_WAIT] != Wait.ACCEPTED]
+        keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
 
 
@@ -363,14 +365,14 @@ class _SubmissionSink(_ClientSink):
 
     def accepted(self, keys: Sequence[_Key], first_index: int, term: int) -> None:
         for index, (connection, request_id, wait) in enumerate(keys, first_index):
-            if wait == Wait.ACCEPTED:
+            if wait == _UNTIL_ACCEPTED:
                 answer = Answer(request_id, _DONE, index, term, False, "accepted", b"", "", "")
                 self._service.queue(connection, answer)
                 self._service._loop.wake()
 
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         for key, result in zip(keys, results, strict=True):
-            if key[_WAIT] != Wait.ACCEPTED:  # Else answered when it was appended, and only once.
+            if key[_WAIT] != _UNTIL_ACCEPTED:  # Else answered when it was appended, and only once.
                 try:
                     self._service._answer_submission(key, result)
                 except Exception as error:

@@ -15,6 +15,7 @@ from ..core.errors import AcknowledgedLost
 from ..core.events import Effects, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
 from ..core.messages import Message
 from ..logs import get_logger
+from ..outbox.changes import changes_of
 from ..ports import Clock, LogStore, Transport
 from .apply.backlog import ApplyBacklog
 from .cluster_time import ClusterTime
@@ -27,9 +28,6 @@ from .waiters.reads import Reads
 from .waiters.transfers import Transfers
 
 _LOG = get_logger("fencepost.node")
-
-POSTPONE_FROM_ENTRIES = 16
-"""Applying this many entries would noticeably delay a follower's write, whose thread needs the GIL."""
 
 
 class Host(LoopHandle, Protocol):
@@ -92,13 +90,8 @@ class StepExecutor:
             self.notify(effects)
 
     def _may_postpone(self, effects: Effects) -> bool:
-        """The leader waits for a follower's write, but not for its state machines."""
-        return (
-            bool(effects.persist)
-            and effects.take_snapshot is None
-            and effects.apply_to - self._applier.last_applied >= POSTPONE_FROM_ENTRIES
-            and self._raft.role is Role.FOLLOWER
-        )
+        """The leader waits for a follower's write, whose thread needs the GIL, but not for its state machines."""
+        return bool(effects.persist) and effects.take_snapshot is None and self._raft.role is Role.FOLLOWER
 
     def apply_postponed(self) -> None:
         index, self.postponed = self.postponed, 0
@@ -151,6 +144,9 @@ class StepExecutor:
         self.waiters.applied(entries, results)
         for observer in self.observers:
             observer.applied(entries, results)
+        if any(results) and any(changes := changes_of(entries, results)):
+            for observer in self.observers:
+                observer.commands_changed(changes)
         self.reads.applied(entries[-1].index)
 
     def notify(self, effects: Effects) -> None:

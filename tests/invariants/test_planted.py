@@ -239,7 +239,7 @@ FAULTS = (
     Fault(
         "a command is called done when it is taken in",
         _SubmissionSink.accepted,
-        "if wait == Wait.ACCEPTED:",
+        "if wait == _UNTIL_ACCEPTED:",
         "if True:",
         "acknowledged",
     ),

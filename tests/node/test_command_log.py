@@ -20,6 +20,8 @@ from fencepost.raft.node.command_log import (
     Lines,
     line_of,
 )
+from fencepost.raft.outbox.changes import changes_of
+from fencepost.raft.outbox.codec import Outcome, encode
 from fencepost.raft.outbox.operation import HistoryRow, Operation, OperationState
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
@@ -27,7 +29,7 @@ from .world import ResourceSpec, World
 
 S = 1_000_000_000
 TOKEN = FencingToken(1, 3)
-END = Entry(15, 3, EntryKind.OUTBOX, 25 * S, b"")
+END = Entry(15, 3, EntryKind.OUTBOX, 25 * S, encode(Outcome("ledger", TOKEN, [])))
 """The entry that ends what :func:`ended` makes."""
 
 
@@ -90,7 +92,7 @@ def test_it_is_written_after_the_answers_and_only_where_the_leader_is() -> None:
             loop = Loop(leads=leads)
             log = CommandLog(loop, Lines.ALL)
             rows = [None, [ended(), ended(2, OperationState.DISPATCHED)], [ended(3, OperationState.DEAD)]]
-            log.applied([END] * len(rows), rows)
+            log.commands_changed(changes_of([END] * len(rows), rows))
             assert events(logs) == []
             loop.turns()
     assert [(line["id"], line["log_level"]) for line in events(logs)] == [("op1", "info"), ("op3", "warning")]
@@ -101,7 +103,7 @@ def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
     loop, operation = Loop(), ended()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
-        log.applied([END._replace(index=7), END], [[operation], [operation]])
+        log.commands_changed(changes_of([END._replace(index=7), END], [[operation], [operation]]))
         loop.turns()
     assert len(events(logs)) == 1
 
@@ -110,7 +112,7 @@ def test_many_take_several_turns_of_the_loop_and_none_is_lost_at_the_end() -> No
     loop = Loop()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
-        log.applied([END], [[ended(number) for number in range(200)]])
+        log.commands_changed(changes_of([END], [[ended(number) for number in range(200)]]))
         loop.turn()
         assert 0 < len(events(logs)) < 200
         log.stopped()
@@ -122,12 +124,12 @@ def test_what_went_well_is_bounded_and_what_did_not_is_not(state: OperationState
     loop = Loop()
     log = CommandLog(loop, Lines.SOME)
     with capture_logs() as logs:
-        log.applied([END], [[ended(number, state) for number in range(LINES_AT_ONCE + 50)]])
+        log.commands_changed(changes_of([END], [[ended(number, state) for number in range(LINES_AT_ONCE + 50)]]))
         loop.turns()
         good = state is OperationState.SUCCEEDED
         assert len(events(logs)) == LINES_AT_ONCE + (0 if good else 50)
         loop.at += S
-        log.applied([END], [[ended(number, state) for number in range(2 * LINES_A_SECOND)]])
+        log.commands_changed(changes_of([END], [[ended(number, state) for number in range(2 * LINES_A_SECOND)]]))
         loop.turns()
         assert len(events(logs)) == LINES_AT_ONCE + (LINES_A_SECOND if good else 50 + 2 * LINES_A_SECOND)
         loop.at += REPORT_INTERVAL_NS

@@ -132,7 +132,7 @@ FAULTS = [
     Fault(
         "accepted answered twice",
         _SubmissionSink.applied,
-        "if key[_WAIT] != Wait.ACCEPTED:",
+        "if key[_WAIT] != _UNTIL_ACCEPTED:",
         "if True:",
         answers.test_accepted_is_answered_once_also_when_it_turns_out_a_replay_or_a_reuse,
     ),
@@ -384,7 +384,7 @@ FAULTS = [
     Fault(
         "done-waiters of a replaced state kept (S44)",
         ClientService.restored,
-        "self._operation_ended(operation)",
+        "self._answer_waiters([each for each in awaited if each.state in AT_REST])",
         "pass",
         snapshots.test_s44_those_who_wait_for_what_came_as_a_snapshot_hear_of_it,
     ),

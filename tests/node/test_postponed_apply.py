@@ -1,6 +1,4 @@
-"""A follower acknowledges a write before it applies a large batch."""
-
-from fencepost.raft.node.step_executor import POSTPONE_FROM_ENTRIES
+"""A follower acknowledges a write before it applies what is committed."""
 
 from .world import World
 
@@ -11,8 +9,8 @@ def test_a_follower_applies_after_its_write_and_knows_its_age_meanwhile():
         world.advance(0.5)
         follower = next(node for node in world.up() if node is not leader)
         before = leader.raft.log.last_index
-        batch_end = before + POSTPONE_FROM_ENTRIES
-        world.propose(leader, *[b"x"] * POSTPONE_FROM_ENTRIES)
+        batch_end = before + 1
+        world.propose(leader, b"x")
         world.until(lambda: leader.raft.commit_index == follower.raft.durable_index == batch_end)
         heard_at = follower.raft.last_leader_contact
 

@@ -100,7 +100,7 @@ MUTANTS = (
     _mutant(
         "a command is called done when it is taken in",
         ClientService._answer_submission,
-        "elif wait == Wait.DONE and operation.state not in TERMINAL:",
-        "elif False:",
+        "elif wait != _UNTIL_DONE or operation.state in TERMINAL:",
+        "elif True:",
     ),
 )

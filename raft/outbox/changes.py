@@ -1,0 +1,33 @@
+"""What a batch of applied entries did to commands. Computed once, for everything that answers, counts or logs them."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from ..core.entry import Entry, EntryKind
+from .codec import DISPATCH
+from .lifecycle import SubmitResult
+from .operation import AT_REST, Operation
+
+
+class Changes(NamedTuple):
+    """Operations have their state as of the end of the batch."""
+
+    submitted: int
+    """The number of new commands."""
+    changed: list[tuple[int, list[Operation]]]
+    """The type of each other entry but dispatches, and the operations that it changed, all of one resource."""
+    settled: list[Operation]
+    """Those that finished or went in doubt, each once."""
+
+
+def changes_of(entries: list[Entry], results: list[Any]) -> Changes:
+    submitted, changed, settled = 0, [], []
+    for entry, result in zip(entries, results, strict=True):
+        if type(result) is SubmitResult:
+            submitted += not result.replayed and not result.reused
+        elif type(result) is list and result and entry.kind == EntryKind.OUTBOX and entry.data[1] != DISPATCH:
+            index = entry.index
+            changed.append((entry.data[1], result))
+            settled += [each for each in result if each.state in AT_REST and each.rows[-1].index == index]
+    return Changes(submitted, changed, settled)
