@@ -218,6 +218,12 @@ async def _opening(stage: Stage) -> Status:
     number = len(stage.cluster.nodes)
     tell.act(f"{number} nodes and a ledger")
     tell.say(f"{number} processes replicate a log of payments. Only the leader executes them, in a SQLite ledger.")
+
+    async def started() -> bool:
+        return set(await stage.cluster.statuses()) >= set(stage.cluster.running())
+
+    # An election needs only a majority, and a node that is still starting cannot be stopped gracefully.
+    await until(started, within_s=30, what="an answer from every node")
     status = await stage.elected(first_effect=False)
     if gone := [node for node in stage.cluster.nodes if node not in stage.cluster.running()]:
         # The scenario may need every node.

@@ -340,6 +340,11 @@ class LocalCluster:
 
         return await self._wait(look, within_s, "a leader with every resource active")
 
+    async def all_ready(self, *, within_s: float = 30.0) -> Status:
+        """Like :meth:`ready`, which needs only a majority, but every node is up and has caught up."""
+        await self.caught_up((await self.ready(within_s=within_s))["commit_index"], within_s=within_s)
+        return await self.ready(within_s=within_s)
+
     async def caught_up(self, index: int, *nodes: str, within_s: float = 30.0) -> None:
         """Wait until these nodes, or all, have applied everything up to ``index``."""
 

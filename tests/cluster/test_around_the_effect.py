@@ -67,9 +67,18 @@ async def test_killed_around_the_external_call_s50(make_cluster: Callable[..., L
 
             pid = int(await until(reached, within_s=20, what="the moment of the kill"))
             (leader,) = (node for node, process in cluster.processes.items() if process.pid == pid)
+
+            async def dispatched(leader=leader, point=point):
+                return (await _state(cluster, leader, point)).get("state") == "dispatched"
+
+            # A fenced effect does not wait for its dispatch to commit, and only a committed attempt is counted.
+            await until(dispatched, within_s=20, what="the attempt in the log")
+            followers = [node for node in cluster.nodes if node != leader]
+            cluster.freeze(*followers)  # Or a successor could execute the command before the ledger is read.
             cluster.kill(leader)
             accepted = [row.operation_id for row in read_ledger(cluster.folder / "ledger.db").operations]
             assert accepted.count(point) == effects
+            cluster.thaw(*followers)
             cluster.start(leader)
             assert {answer.state for answer in await answers} == {"succeeded"}
     await cluster.caught_up((await cluster.ready())["commit_index"])

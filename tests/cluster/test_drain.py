@@ -89,7 +89,7 @@ async def test_handed_over_by_command_and_by_a_rolling_restart_under_load_s08_s5
     cluster = make_cluster(definitions=PATIENT + LEDGER)
     cluster.start()
     async with cluster.client(timeout_s=60) as client:
-        first = await cluster.ready()
+        first = await cluster.all_ready()
         before = len(missed(cluster))
         async with Load(client, endless()) as load:
             await load.answered(50)

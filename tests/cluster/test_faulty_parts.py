@@ -127,7 +127,11 @@ async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable
         plant(cluster, "n1", "client port")
         with pytest.raises(FencepostError):
             await client.submit(credit("during"), timeout_s=1)
-        assert any("planted into client port" in str(line) for line in cluster.log_lines("n1"))
+
+        async def logged() -> bool:
+            return any("planted into client port" in str(line) for line in cluster.log_lines("n1"))
+
+        await until(logged, within_s=20, what="the error in the log")
         plant(cluster, "n1", "")
         if not cluster.running():
             cluster.start()

@@ -229,7 +229,7 @@ async def test_s11_a_node_on_a_full_disk_ends_and_heals_when_there_is_space(
     ballast = place / "lost+found"
     mounts.mount(place, "-t", "tmpfs", "-o", "size=40m", "tmpfs")
     cluster.start()
-    await cluster.ready()
+    await cluster.all_ready()
     async with cluster.client(timeout_s=120) as client:
         async with Load(client, (large(f"op-{n}") for n in range(150))) as load:
             await load.answered(5)

@@ -26,7 +26,7 @@ HARD_DEADLINE_S = 15.0
 async def test_sigterm_with_idle_peers_and_clients_s45(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
-    await cluster.ready()
+    await cluster.all_ready()
     async with cluster.client() as client:
         await client.submit(credit("one"))
         await client.call_all("status", {})
@@ -65,7 +65,7 @@ async def test_sigterm_during_start_up_s45(make_cluster: Callable[..., LocalClus
         # By itself, or by the signal before there was anything to close (143 to a shell).
         assert code in (0, 128 + signal.SIGTERM, -signal.SIGTERM)
     cluster.start()
-    await cluster.ready()
+    await cluster.all_ready()
     assert set((await cluster.stop()).values()) == {0}
 
 

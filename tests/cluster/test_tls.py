@@ -92,7 +92,11 @@ async def test_without_a_credential_one_can_neither_read_nor_submit_nor_cause_an
 
     # The same bytes do depose the leader when a node sends them.
     await send(cluster.peers[leader], higher_term, peer)
-    assert (await cluster.call(leader, "status"))["term"] >= 1000
+
+    async def deposed():
+        return (status := await cluster.status(leader)) and status["term"] >= 1000
+
+    await eventually_async(deposed, within_s=30, what="the higher term")
 
 
 async def test_a_cluster_moves_to_tls_node_by_node_under_load(make_cluster):

@@ -111,7 +111,7 @@ async def upgrade(cluster, old, new):
     async def refused(reason):
         assert re.search(reason, await command(cluster, "cluster upgrade", 6))
 
-    assert "feature_level" not in await cluster.ready(within_s=60)
+    assert "feature_level" not in await cluster.all_ready(within_s=60)
     pki = Pki(cluster.folder / "tls")
     assert "too old for TLS" in await command(cluster, f"status --ca {pki.ca} --timeout 30s", 3)
     (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")

@@ -358,8 +358,11 @@ async def test_what_stands_in_the_log_when_a_node_is_closed_is_unknown(tmp_path:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
         await node.propose(Add("a", 1))
+        raft = node._begun.composed.loop.raft
+        # It must still lead when the others have closed, however long that takes.
+        raft.options = replace(raft.options, check_quorum=False)
         await cluster.stop(*[name for name in THREE if name != leader], hand_over=False)
-        log = node._begun.composed.loop.raft.log
+        log = raft.log
         before = log.last_index
         tasks = [asyncio.create_task(node.propose(Add("a", 1))) for _ in range(5)]
 

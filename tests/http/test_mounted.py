@@ -7,7 +7,7 @@ from starlette.applications import Starlette
 
 from fencepost import Node
 
-from .world import CREDIT, FAST, JSON, HttpCluster, batch, problem, ready, submit
+from .world import CALM, CREDIT, JSON, HttpCluster, batch, problem, ready, submit
 
 
 def client(app, address="127.0.0.1", host="localhost"):
@@ -29,18 +29,20 @@ async def test_it_works_under_a_prefix_on_any_loop_while_the_node_runs(tmp_path)
         assert (await http.get("")).headers["content-type"].startswith("text/html")
         assert problem(await http.post("v1/commands", content=bytes(5 << 20), headers=JSON)) == (413, "TOO_LARGE")
 
-    async with HttpCluster(tmp_path, nodes=["n1"], definitions=FAST):
+    async with HttpCluster(tmp_path, nodes=["n1"], definitions=CALM):
         node = Node(tmp_path / "n1.toml")
         app = node.asgi()
         assert (await submit(client(app), "early")).status_code == 503
         async with node:
+            node._begun.composed.loop.campaign()
             await use("here")
             await asyncio.to_thread(asyncio.run, use("there"), debug=True)
         assert (await submit(client(app), "late")).status_code == 503
 
 
 async def test_remote_callers_need_a_token_unless_the_application_vouches_for_them(tmp_path):
-    async with HttpCluster(tmp_path, nodes=["n1"], definitions=FAST) as cluster, Node(tmp_path / "n1.toml") as node:
+    async with HttpCluster(tmp_path, nodes=["n1"], definitions=CALM) as cluster, Node(tmp_path / "n1.toml") as node:
+        node._begun.composed.loop.campaign()
         remote = client(node.asgi(), "192.0.2.1")
         for path in ("", "metrics", "v1/cluster"):
             assert problem(await remote.get(path)) == (401, "UNAUTHENTICATED")

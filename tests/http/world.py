@@ -22,7 +22,8 @@ path = "ledger.db"
 schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0))"
 effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
 """
-FAST = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "100ms"\n'
+CALM = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
+"""A stall of one election timeout deposes a leader, so the timeout is long and tests start the election."""
 CREDIT = {"resource": "ledger", "effect": "credit", "payload": {"cents": 1}}
 WAITS = {**CREDIT, "not_before": "2099-01-01T00:00:00Z"}
 JSON = {"Content-Type": "application/json"}
@@ -64,8 +65,7 @@ class HttpCluster(LocalCluster):
 @asynccontextmanager
 async def single_node(folder, **settings):
     """An HTTP client of a node in this process, with the attributes ``node`` and ``cluster``."""
-    calm = FAST.replace("100ms", "30s")  # A disk that stalls for an election timeout deposes the leader.
-    async with HttpCluster(folder, nodes=["n1"], definitions=calm, **settings) as cluster, cluster.http("n1") as http:
+    async with HttpCluster(folder, nodes=["n1"], definitions=CALM, **settings) as cluster, cluster.http("n1") as http:
         http.cluster, http.node = cluster, ComposedNode(load(folder / "n1.toml"))
         http.node.raft.election_deadline = 0
         try:

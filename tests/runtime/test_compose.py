@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -31,14 +32,13 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 
 
 def configured(folder: Path, data_dir: str = "n1") -> NodeConfiguration:
-    """A cluster of one: it leads as soon as it has waited for an election timeout."""
+    """A cluster of one that leads once it is told to campaign. Its timeout is long, so that no stall deposes it."""
     peer = free_peer_addresses(["n1"])["n1"]
     host, _, port = peer.rpartition(":")
     path = folder / f"{data_dir}.toml"
     path.write_text(
         f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "{data_dir}"\npeer = "{peer}"\n'
-        f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "20ms"\nelection_timeout = "100ms"\n[peers]\n'
-        + LEDGER
+        f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n[peers]\n' + LEDGER
     )
     return load(path)
 
@@ -52,6 +52,7 @@ async def test_a_draining_leader_takes_nothing_in_and_answers_what_is_known_s49(
     node = ComposedNode(configuration)
     try:
         await node.start()
+        node.loop.campaign()
         async with Client([configuration.node.client]) as client:
             assert not (await client.submit(credit("before"))).replayed
             await node.drain()
@@ -84,7 +85,8 @@ class Composed:
 
     def __init__(self, folder: Path, *names: str) -> None:
         self.folder = folder
-        self.peers = free_peer_addresses(names)
+        self._reserved = ExitStack()
+        self.peers = free_peer_addresses(names, reserved=self._reserved)
         self.nodes: dict[str, ComposedNode] = {}
 
     def write(self, name: str, peers: Iterable[str], *, join: bool = False) -> None:
@@ -125,6 +127,7 @@ class Composed:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._reserved.close()
         for node in self.nodes.values():
             await node.close()
 
@@ -157,8 +160,7 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
                     "member.add", {"node": "n4", "address": cluster.peers["n4"]}, leader=True, idempotent=False
                 )
                 assert added["configuration"]["voters"] == ["n1", "n2", "n3", "n4"]
-                new = cluster.nodes["n4"]
-                await cluster.until(lambda: applied(new) >= added["index"])
+                await cluster.until(lambda: min(map(applied, cluster.nodes.values())) >= added["index"])
                 assert [line for line in logs if line["event"] == "state restored"]
                 assert (await client.submit(credit("op7"))).replayed
                 # A restart with the file of before: the cluster still has four members.

@@ -39,11 +39,11 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 
 
 def configured(folder: Path, *, peers: str = "", node: str = "", more: str = "") -> NodeConfiguration:
-    host, _, port = free_peer_addresses(["n1"])["n1"].rpartition(":")
-    client, http = f"{host}:{int(port) + 100}", f"{host}:{int(port) + 200}"
+    """A stall of one election timeout deposes a leader, so the timeout is long and tests start the election."""
+    peer, client, http = free_peer_addresses(["peer", "client", "http"]).values()
     (folder / "n1.toml").write_text(
-        f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{host}:{port}"\nclient = "{client}"\n'
-        f'http = "{http}"\n{node}\n[raft]\nheartbeat = "20ms"\nelection_timeout = "100ms"\n[peers]\n{peers}\n'
+        f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\nclient = "{client}"\n'
+        f'http = "{http}"\n{node}\n[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n[peers]\n{peers}\n'
         f"{LEDGER}{more}"
     )
     return load(folder / "n1.toml")
@@ -68,6 +68,7 @@ async def test_a_leader_is_ready_says_so_and_counts_what_it_did(tmp_path: Path) 
     with capture_logs() as logs:
         try:
             await node.start()
+            node.loop.campaign()
             async with (
                 Client([configuration.node.client]) as client,
                 httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,
@@ -151,6 +152,7 @@ async def test_a_node_without_a_quorum_lives_and_is_not_ready(tmp_path: Path) ->
     node = ComposedNode(configuration)
     try:
         await node.start()
+        node.loop.campaign()
         async with httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http:
             assert (await http.get("/livez")).status_code == 200
             ready = await http.get("/readyz")
@@ -173,6 +175,7 @@ async def test_lines_of_commands_can_be_had_for_what_went_wrong_only_or_not_at_a
     with capture_logs() as logs:
         try:
             await node.start()
+            node.loop.campaign()
             async with Client([configuration.node.client]) as client:
                 await client.submit(credit("good"), wait=Wait.DONE)
                 await client.submit(credit("bad", 0), wait=Wait.DONE)
@@ -192,6 +195,7 @@ async def test_a_mode_is_shown_and_taken_further_by_command_and_seen_in_the_metr
 async def modes_of(node: ComposedNode, configuration: NodeConfiguration, tmp_path: Path) -> None:
     try:
         await node.start()
+        node.loop.campaign()
         async with Client([configuration.node.client]) as client:
             await client.submit(credit("first"), wait=Wait.DONE)
 
@@ -233,6 +237,7 @@ async def test_what_has_ended_is_forgotten_as_the_file_says_and_status_and_metri
     with capture_logs():
         try:
             await node.start()
+            node.loop.campaign()
             async with (
                 Client([configuration.node.client]) as client,
                 httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,

@@ -74,13 +74,15 @@ class Shop:
             self.charged.append(payload)
 
         peers = free_peer_addresses(["n1"], reserved=self.stack)
-        definitions = '\n[raft]\nheartbeat = "10ms"\nelection_timeout = "100ms"\n'
+        # A stall of one election timeout deposes a leader, so the timeout is long and the node is told to campaign.
+        definitions = '\n[raft]\nheartbeat = "10ms"\nelection_timeout = "30s"\n'
         definitions += f'[sources.shop]\npoll = "10ms"\n{keys or self.keys}{more}'
         for old in self.folder.glob("*.toml"):
             old.unlink()
         write_cluster(self.folder, peers, cluster_id="c", definitions=definitions)
         self.endpoint = client_address(peers["n1"])
         async with Node(self.folder / "n1.toml", outbox=outbox) as node, Client([self.endpoint]) as self.client:
+            node._begun.composed.loop.campaign()
             yield node
 
     async def status(self, **expected):
