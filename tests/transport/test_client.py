@@ -54,6 +54,17 @@ def client_of(*addresses: str, timeout_s: float = DEADLINE_S, sweep_s: float = 0
 # -- done and refused -----------------------------------------------------------------------------
 
 
+async def test_a_timeout_may_be_infinite():
+    async with FakeNode() as node, client_of(node.address, timeout_s=float("inf")) as client:
+        assert (await client.submit(command("a"))).index == 1
+
+
+async def test_a_parameter_beyond_64_bits_is_refused():
+    async with FakeNode() as node, client_of(node.address) as client:
+        with pytest.raises(CommandInvalid, match="does not fit into 64 bits"):
+            await client.call("command.list", {"after_index": 1 << 64})
+
+
 async def test_a_submission_is_answered() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         answer = await client.submit(command("a"), wait=Wait.COMMITTED)

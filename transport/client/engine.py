@@ -32,6 +32,8 @@ from .session import Session
 FLUSH_REQUESTS = 256
 """A queue of this length is sent immediately, so that the cluster works while the client prepares more."""
 BATCH_BYTES_MAX = 2 * 1024 * 1024
+TIMEOUT_S_MAX = 1e9
+"""Stands in for longer timeouts, such as ``math.inf``."""
 
 _DONE = int(AnswerStatus.DONE)
 _REFUSED = int(AnswerStatus.REFUSED)
@@ -78,6 +80,8 @@ class Engine:
         if loop is None:
             loop = self._loop = asyncio.get_running_loop()
         self._last_id = request_id = self._last_id + 1
+        if timeout_s > TIMEOUT_S_MAX:
+            timeout_s = TIMEOUT_S_MAX
         deadline_ns = self._now() + int(timeout_s * _S)
         future: asyncio.Future[Answer] = loop.create_future()
         request = Request(request_id, wait, data, operation_id, not operation_id, deadline_ns, timeout_s, future)

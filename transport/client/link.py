@@ -102,7 +102,10 @@ class ClientLink(OutgoingConnection):
 
     def call(self, request_id: int, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         """The future yields the reply, or raises the node's error or :class:`LinkLost`."""
-        frame = encode_call(request_id, method, parameters)
+        try:
+            frame = encode_call(request_id, method, parameters)
+        except OverflowError:
+            raise CommandInvalid(f"a parameter of {method} is an integer that does not fit into 64 bits") from None
         if len(frame) > BODY_BYTES_MAX:
             raise CommandInvalid(f"a {method} call of {len(frame)} bytes; the limit is {BODY_BYTES_MAX} bytes")
         future: asyncio.Future[Any] = self._loop.create_future()
