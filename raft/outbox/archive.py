@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from itertools import groupby
 from struct import Struct
 from typing import TypeVar
 
@@ -91,7 +92,8 @@ class Archive:
             self._front = _spread(head)
         self.blocks[number] = block
         self.count += len(head.ids)
-        self._highest = {len(each): each for each in sorted([*self._highest.values(), *head.ids])}
+        by_length = groupby(sorted([*self._highest.values(), *head.ids], key=len), len)
+        self._highest = {length: max(ids) for length, ids in by_length}
         for hashed in map(hash, head.ids):
             buckets[hashed & _BUCKET_MASK] += pack(hashed, number)
 
