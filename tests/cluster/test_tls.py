@@ -121,7 +121,7 @@ async def test_a_cluster_moves_to_tls_node_by_node_under_load(make_cluster):
         await on_every_node(cluster, lambda status: status["tls"]["plain_connections"] == 0)
     assert "requires TLS" in await command(cluster, "status", code=9)
     await cluster.stop()
-    audit(cluster, acknowledged)
+    assert audit(cluster, acknowledged).problems == []
 
 
 async def test_a_cluster_grows_replaces_its_authority_and_is_restored(make_cluster):

@@ -191,8 +191,9 @@ def end_session(leader: int) -> None:
 
 
 def free_distance(ports: set[int]) -> int:
-    """How far to move `ports` so that all of them are free a moment ago, below the ephemeral ones."""
-    for distance in random.SystemRandom().sample(range(10_000, 25_000, 10), 50):
+    """How far to move `ports` so that all are free. Workers get separate ranges, below that of test clusters."""
+    start = 3_000 + 2_000 * (int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 4)
+    for distance in random.SystemRandom().sample(range(start, start + 700, 10), 50):
         with contextlib.ExitStack() as held:
             try:
                 for port in ports:
