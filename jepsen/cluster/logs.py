@@ -40,14 +40,15 @@ def committed_entries(logs: Mapping[str, Recovered]) -> tuple[list[Entry], list[
         # A node that was down may end in uncommitted entries of an old term. They are harmless if it cannot be elected.
         voters = sum(_position(other) <= _position(log) for other in logs.values())
         stale = log.last_term < reference.last_term and voters <= len(logs) // 2
+        diverged = False
         for theirs in log.entries:
             if theirs.index <= reference.previous_index:
                 mine = entries.setdefault(theirs.index, theirs)
             else:
                 mine = entries.get(theirs.index, theirs)
             if stale and theirs.index > log.commit_index and mine.term != theirs.term:
-                break
-            if mine != theirs:
+                diverged = True
+            elif mine != theirs or (diverged and theirs.index in entries):
                 problems.append(
                     f"{name} and {node} disagree about the committed entry {mine.index}: "
                     f"term {mine.term} there, term {theirs.term} here"

@@ -314,6 +314,12 @@ def test_a_conflicting_entry_is_harmless_only_if_it_can_never_be_committed(secon
     assert [problem.split()[2] for problem in problems] == disagreeing
 
 
+def test_logs_may_not_meet_again_after_a_conflict():
+    whole = _log([1, 2, 2, 3], 4)
+    (problem,) = committed_entries({"n1": whole, "n2": whole, "n3": _log([1, 1, 2], 1)})[1]
+    assert problem.startswith("n1 and n3 disagree")
+
+
 def test_compacted_entries_are_taken_from_the_most_up_to_date_log_that_has_them():
     whole = _log([1, 3, 3], 3)
     assert committed_entries({"n1": _log([1, 1], 1), "n2": _compacted(whole, 2), "n3": whole}) == (whole.entries, [])
