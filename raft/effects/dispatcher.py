@@ -109,10 +109,11 @@ class Dispatcher:
         queue = self.queue
         if queue.is_empty:
             return 0  # The common case, checked on every turn.
-        now = self._context.clock.monotonic_ns()
-        if now < self._paced_until_ns and not self._proposer.outcomes_awaited():
-            return self._cluster_time_ns() + self._paced_until_ns - now
-        queue.wake(self._cluster_time_ns())
+        now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
+        queue.wake(cluster_now)
+        if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
+            due_ns = cluster_now + self._paced_until_ns - now
+            return min(due_ns, queue.next_wake_ns() or due_ns)
         others = self._managed.executing - self._executing
         while queue.has_ready and self._running + others < self._concurrency():
             if not self._authority.valid():
@@ -120,7 +121,7 @@ class Dispatcher:
             operations = queue.take(min(self._batch_max, self._resource.batch_limit), self._suspects.isolated)
             if operations:  # Empty if everything that was ready has finished meanwhile.
                 batch = self._start(operations)
-                self._paced_until_ns = now + PACE_NS if batch.deferred and queue.ran_dry else 0
+                self._paced_until_ns = now + PACE_NS if batch.deferred else 0
         return queue.next_wake_ns()
 
     def _concurrency(self) -> int:

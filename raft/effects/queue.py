@@ -42,8 +42,8 @@ class DispatchQueue:
         self._waiting: list[tuple[int, int, int, Operation | str]] = []
         """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
         self._waited = 0
-        self.ran_dry = False
-        """The last batch took all that was ready, and had room for more."""
+        self.may_collect = 0
+        """How many more commands the next batch may wait for. None after a backlog, a retry or a deadline."""
         self._standing: set[str] = set()
         """Blocked lanes."""
         self._retrying: dict[str, Operation] = {}
@@ -59,6 +59,7 @@ class DispatchQueue:
 
     def offer(self, operation: Operation) -> None:
         """Add an unfinished operation. Those of one lane must arrive in place order."""
+        self.may_collect = 0 if operation.deadline_ns else self.may_collect - 1
         name = operation.lane
         if not name:
             if self.startable(operation):
@@ -207,7 +208,8 @@ class DispatchQueue:
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)
-        self.ran_dry = len(batch) < limit and room > 0 and not ready
+        backlog = ready or len(batch) >= limit or any(self._lanes[each.lane] for each in batch if each.lane)
+        self.may_collect = 0 if backlog else limit
         return batch
 
     def _head_id(self, item: Operation | str) -> str:
@@ -231,6 +233,7 @@ class DispatchQueue:
             due_ns, place, _, item = heapq.heappop(self._waiting)
             if isinstance(item, str) or (item.place, due_of(item)) == (place, due_ns):
                 self._ready.append(item)
+                self.may_collect = 0
 
     def next_wake_ns(self) -> int:
         """Cluster time at which something may start; 0 when nothing waits."""

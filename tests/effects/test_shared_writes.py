@@ -1,11 +1,12 @@
 """A busy leader's dispatch and outcome entries share log writes, and batches are bounded in bytes."""
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.raft.effects import queue
 from fencepost.raft.effects.dispatcher import PACE_NS
 from fencepost.raft.node.loop import DEFERRAL_NS
-from fencepost.raft.outbox.operation import OperationState
+from fencepost.raft.outbox.operation import Operation, OperationState
 from fencepost.raft.ports import Guarantee, Wait
 
 from ..node.world import ResourceSpec, World
@@ -85,6 +86,27 @@ def test_a_backlog_is_not_paced(monkeypatch):
             world.submit(leader, *ids, lane=lane, payload=b"1" * 100, wait=Wait.COMMITTED)
             world.until(lambda: len(started) == 3)
             assert started[-1] - started[0] < PACE_NS
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "collects"),
+    [
+        pytest.param([{}], [{}] * 2, True, id="a trickle"),
+        pytest.param([{}], [{}] * 3, False, id="a full batch"),
+        pytest.param([{}], [{"deadline_ns": 9}, {}], False, id="a deadline"),
+        pytest.param([{}, {"not_before_ns": 5}], [], False, id="a time has come"),
+        pytest.param([{"lane": "a", "state": OperationState.RETRY_WAIT}] * 2, [], False, id="a lane of retries"),
+    ],
+)
+def test_only_a_trickle_of_untimed_commands_is_collected(before, after, collects):
+    waiting, plain = queue.DispatchQueue(frozenset({"e"})), Operation("id", "r", "e", "", b"", b"", 1, 1, 1)
+    for fields in before:
+        waiting.offer(replace(plain, **fields))
+    assert len(waiting.take(3)) == 1
+    for fields in after:
+        waiting.offer(replace(plain, **fields))
+    waiting.wake(5)
+    assert (waiting.may_collect > 0) is collects
 
 
 @pytest.mark.parametrize("crash", [False, True])

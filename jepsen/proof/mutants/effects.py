@@ -90,7 +90,7 @@ MUTANTS = (
         "elif operation.state in _FREE:",
         "elif False:",
     ),
-    _mutant("a retry is woken by nothing", Dispatcher.pump, "queue.wake(self._cluster_time_ns())", "pass"),
+    _mutant("a retry is woken by nothing", Dispatcher.pump, "queue.wake(cluster_now)", "pass"),
     _mutant(
         "whoever waits hears that another's entry was committed as his own",
         Waiters._decide,
