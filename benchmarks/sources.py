@@ -19,13 +19,16 @@ import asyncio
 import itertools
 import tempfile
 import time
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import asyncpg
 import uvloop
+from asyncpg import Connection
 
 from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.jepsen.cluster.servers import PostgresServer
@@ -33,9 +36,12 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.sources.postgres import SCHEMA
 
-from .job_queues import dbos, pgqueuer
+from .job_queues import Enqueue, dbos, pgqueuer
 from .rounds import alternate, machine
 from .snapshots import resident_bytes
+
+Measure = Callable[[Any], Awaitable[float]]
+System = Callable[[str, list[Connection]], AbstractAsyncContextManager[Enqueue]]
 
 CALLERS = 64
 TABLES = """DROP SCHEMA IF EXISTS public, fencepost, dbos CASCADE; CREATE SCHEMA public;
@@ -51,7 +57,7 @@ SOURCE = '[sources.shop]\nkind = "postgres"\nurl = "{url}"\n'
 
 
 @asynccontextmanager
-async def cluster(url, more=""):
+async def cluster(url: str, more: str = "") -> AsyncIterator[LocalCluster]:
     with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
         async with LocalCluster(Path(folder), definitions=RESOURCE.format(name="effects", url=url) + more) as nodes:
             nodes.start()
@@ -59,19 +65,19 @@ async def cluster(url, more=""):
             yield nodes
 
 
-async def insert(connection, number):
+async def insert(connection: Connection, number: int) -> None:
     sql = "INSERT INTO fencepost_outbox(resource, effect, payload) VALUES ('effects', 'job', $1)"
     await connection.execute(sql, f'{{"number":{number}}}')
 
 
 @asynccontextmanager
-async def relayed(url, connections):
+async def relayed(url: str, connections: list[Connection]) -> AsyncIterator[Enqueue]:
     async with cluster(url, SOURCE.format(url=url)):
         yield insert
 
 
 @asynccontextmanager
-async def submitted(url, connections):
+async def submitted(url: str, connections: list[Connection]) -> AsyncIterator[Enqueue]:
     ids = itertools.count()
     async with cluster(url) as nodes, nodes.client() as client:
         yield lambda connection, number: client.submit(
@@ -79,10 +85,10 @@ async def submitted(url, connections):
         )
 
 
-def with_order(enqueue):
+def with_order(enqueue: Enqueue) -> Enqueue:
     """Wrap ``enqueue`` in a transaction that returns the time of its COMMIT."""
 
-    async def transact(connection, number):
+    async def transact(connection: Connection, number: int) -> float:
         async with connection.transaction():
             await connection.execute("INSERT INTO orders VALUES ($1)", number)
             await enqueue(connection, number)
@@ -92,22 +98,22 @@ def with_order(enqueue):
 
 
 class Bench:
-    def __init__(self, url, connections, arguments):
+    def __init__(self, url: str, connections: list[Connection], arguments: argparse.Namespace) -> None:
         self.url, self.connections, self.arguments = url, connections, arguments
         self.database = connections[0]
 
-    async def load(self, call, seconds):
+    async def load(self, call: Enqueue, seconds: float) -> int:
         numbers, end = itertools.count(), time.monotonic() + seconds
 
-        async def caller(connection):
+        async def caller(connection: Connection) -> None:
             while time.monotonic() < end:
                 await call(connection, next(numbers))
 
         await asyncio.gather(*map(caller, self.connections))
         return next(numbers)
 
-    async def executed(self, count):
-        async def look():
+    async def executed(self, count: int) -> list[float]:
+        async def look() -> bool:
             return await self.database.fetchval("SELECT count(*) FROM effects") >= count
 
         await until(look, within_s=300, what=f"{count} jobs")
@@ -117,13 +123,13 @@ class Bench:
         await self.database.execute("TRUNCATE effects")
         return [at.timestamp() for _, at in rows]
 
-    async def rate(self, call):
+    async def rate(self, call: Enqueue) -> float:
         await self.executed(await self.load(call, self.arguments.seconds / 2))  # Until each connection has its plans.
         started = time.time()
         count = await self.load(call, self.arguments.seconds)
         return count / (max(await self.executed(count)) - started)
 
-    async def idle_ms(self, call):
+    async def idle_ms(self, call: Enqueue) -> float:
         sent = []
         for number in range(max(3, int(self.arguments.seconds * 15))):
             await asyncio.sleep(0.06)  # Lets the system go idle.
@@ -131,7 +137,7 @@ class Bench:
         times = await self.executed(len(sent))
         return median(after - before for before, after in zip(sent, times, strict=True)) * 1e3
 
-    async def compare(self, title, measure, calls):
+    async def compare(self, title: str, measure: Measure, calls: dict[str, Any]) -> None:
         results = await alternate({name: partial(measure, call) for name, call in calls.items()}, self.arguments.rounds)
         first = next(iter(results))
         print(title)
@@ -139,30 +145,32 @@ class Bench:
             spread, ratio = f"{min(figures):,.1f} to {max(figures):,.1f}", median(figures) / median(results[first])
             print(f"  {name:<14}{median(figures):>10,.1f}  {ratio:5.2f} x {first}  ({spread})", flush=True)
 
-    async def reset(self, change=""):
+    async def reset(self, change: str = "") -> None:
         await self.database.execute(TABLES + SCHEMA + change)
         for connection in self.connections:
             await connection.reload_schema_state()
 
-    async def alone(self, measure, system, wrap=lambda call: call):
+    async def alone(
+        self, measure: Measure, system: System, wrap: Callable[[Enqueue], Enqueue] = lambda call: call
+    ) -> float:
         await self.reset()
         async with system(self.url, self.connections) as enqueue:
             await enqueue(self.database, 0)
             await self.executed(1)
             return await measure(wrap(enqueue))
 
-    async def relay(self):
+    async def relay(self) -> None:
         systems = {"pgqueuer": pgqueuer, "fencepost": relayed}
         for title, measure in ((f"{CALLERS} writers, jobs/s", self.rate), ("idle, p50 ms", self.idle_ms)):
             await self.compare(f"commit to effect, {title}", partial(self.alone, measure, wrap=with_order), systems)
 
-    async def direct(self):
+    async def direct(self) -> None:
         title = f"direct submission to effect, {CALLERS} callers, jobs/s"
         systems = {"pgqueuer": pgqueuer, "DBOS": dbos, "fencepost": submitted}
         await self.compare(title, partial(self.alone, self.rate), systems)
 
-    async def notify(self):
-        async def commits(change):
+    async def notify(self) -> None:
+        async def commits(change: str) -> float:
             await self.reset(change)
             started = time.monotonic()
             return await self.load(with_order(insert), self.arguments.seconds) / (time.monotonic() - started)
@@ -172,7 +180,7 @@ class Bench:
         changes = {"no trigger": drop, "as installed": "", "always NOTIFY": drop + always}
         await self.compare(f"{CALLERS} writers with no relay running, commits/s", commits, changes)
 
-    async def backlog(self):
+    async def backlog(self) -> None:
         fill = """INSERT INTO fencepost_outbox(resource, effect, lane, payload)
             SELECT 'stalled', 'job', n % 1000, json_build_object('number', n) FROM generate_series(1, $1) n"""
         print("backlog for a stalled resource")
@@ -187,7 +195,7 @@ class Bench:
                 print(f"  {rows:>10,} rows: leader {memory} MiB, other rows p50 {latency:.1f} ms", flush=True)
 
 
-async def run(url, arguments):
+async def run(url: str, arguments: argparse.Namespace) -> None:
     async with AsyncExitStack() as stack:
         connections = [await asyncpg.connect(url) for _ in range(CALLERS)]
         for connection in connections:
@@ -196,7 +204,7 @@ async def run(url, arguments):
             await getattr(Bench(url, connections, arguments), part)()
 
 
-def main():
+def main() -> None:
     parts = ["relay", "notify", "backlog", "direct"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", default=parts)
