@@ -43,7 +43,7 @@ class DispatchQueue:
         """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
         self._waited = 0
         self.may_collect = 0
-        """How many more commands the next batch may wait for. None after a backlog, a retry or a deadline."""
+        """How many more commands the next batch may wait for; 0 after a backlog, a retry or a deadline."""
         self._standing: set[str] = set()
         """Blocked lanes."""
         self._retrying: dict[str, Operation] = {}
@@ -208,7 +208,7 @@ class DispatchQueue:
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)
-        backlog = ready or len(batch) >= limit or any(self._lanes[each.lane] for each in batch if each.lane)
+        backlog = ready or len(batch) >= limit or any(self._lanes.get(each.lane) for each in batch if each.lane)
         self.may_collect = 0 if backlog else limit
         return batch
 
