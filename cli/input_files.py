@@ -33,6 +33,15 @@ _OTHER_FORMATS = {
 }
 
 
+class _PolledInput(io.FileIO):
+    """Waits in short steps. A signal that arrives just before a blocking read would not be handled until it ends."""
+
+    def readinto(self, buffer: Any) -> int:
+        while not select.select([self], [], [], 0.1)[0]:
+            pass
+        return super().readinto(buffer)
+
+
 def open_source(source: str, stack: ExitStack) -> IO[bytes]:
     """Open ``-`` or ``@FILE``. Raises :class:`UsageProblem`."""
     if source == "-":
@@ -41,7 +50,7 @@ def open_source(source: str, stack: ExitStack) -> IO[bytes]:
         try:
             # A separate reader that is never closed: a thread may hold its lock when the interpreter exits, which
             # for sys.stdin is fatal.
-            return open(sys.stdin.fileno(), "rb", closefd=False)
+            return io.BufferedReader(_PolledInput(sys.stdin.fileno(), closefd=False))
         except (OSError, ValueError):  # not a real stream
             return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]
     try:
