@@ -78,8 +78,6 @@ class ClientService(LoopObserver):
         """Connections closed in this turn, whose waiters are still to be removed."""
         self._gone: WeakSet[Connection] = WeakSet()
         """All closed connections. Their submissions may still commit, and must then leave no waiter."""
-        self._last_waiter: Connection | None = None
-        """A connection known to be open, which saves the slow lookup for the rest of its batch."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
 
@@ -149,7 +147,6 @@ class ClientService(LoopObserver):
     def closed(self, connection: Connection) -> None:
         self._answers.pop(connection, None)
         self._gone.add(connection)
-        self._last_waiter = None
         if self._done_waiters:
             self._closed.add(connection)
             self._turn_or_flush()
@@ -273,8 +270,7 @@ class ClientService(LoopObserver):
         elif self._loop.raft.role is not _LEADER:
             # A follower may be partitioned and never learn the outcome.
             self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
-        elif connection is self._last_waiter or connection not in self._gone:
-            self._last_waiter = connection
+        elif connection not in self._gone:
             self._done_waiters.setdefault(operation.index, []).append((connection, request_id, replayed))
 
     def _answer_waiters(self, settled: list[Operation]) -> None:

@@ -134,6 +134,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             current, counts, pending = resource, state.counts_of(resource), state.pending[resource]
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
+        # Positional up to ``place``, because keywords are slower.
         ids[operation_id] = part[index] = pending[index] = operation = Operation(
             operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
