@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from fencepost.raft.effects import queue
+from fencepost.raft.effects import dispatcher, queue
 from fencepost.raft.effects.dispatcher import PACE_NS
 from fencepost.raft.node.loop import DEFERRAL_NS
 from fencepost.raft.outbox.operation import Operation, OperationState
@@ -59,7 +59,9 @@ def test_dispatch_and_outcome_share_one_write_which_waits_only_if_no_client_does
     ("spec", "wait", "paced"),
     [({}, Wait.COMMITTED, True), ({}, Wait.DONE, False), ({"guarantee": Guarantee.KEYED}, Wait.COMMITTED, False)],
 )
-def test_a_busy_fenced_resource_collects_commands_that_nobody_waits_for(spec, wait, paced):
+@pytest.mark.parametrize("pace_ns", [PACE_NS, 37_000_000], ids=["default", "apart from other timers"])
+def test_a_busy_fenced_resource_collects_commands_that_nobody_waits_for(spec, wait, paced, pace_ns, monkeypatch):
+    monkeypatch.setattr(dispatcher, "PACE_NS", pace_ns)
     with World(ResourceSpec(**spec)) as world:
         leader, started = busy_leader(world), {}
 
@@ -72,7 +74,7 @@ def test_a_busy_fenced_resource_collects_commands_that_nobody_waits_for(spec, wa
         world.submit(leader, "a", wait=wait)
         world.until(lambda: "b" in started)
         gap_ns = started["b"] - started["a"]
-        assert gap_ns == pytest.approx(PACE_NS, rel=0.01) if paced else gap_ns < PACE_NS * 0.9
+        assert gap_ns == pytest.approx(pace_ns, rel=0.01) if paced else gap_ns < PACE_NS * 0.9
 
 
 def test_a_backlog_is_not_paced(monkeypatch):

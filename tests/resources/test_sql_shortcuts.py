@@ -32,6 +32,15 @@ def test_a_repeat_that_claims_to_be_a_first_attempt_is_recognised(db):
     assert db.sql("SELECT v FROM t WHERE v > 0 ORDER BY v") == [(1,), (2,), (3,)]
 
 
+def test_a_successor_recognises_a_repeat_among_new_commands(db):
+    resource = db.effect(INSERT, schema="CREATE TABLE t (v integer)")
+    old, new = attempt_of({"v": 1}, "a", 50), attempt_of({"v": 2}, "b", 51)
+    db.run(resource.execute(token(1), "n1", [old]))
+    db.run(resource.claim(token(2), "n2"))
+    assert [each.replayed for each in db.run(resource.execute(token(2), "n2", [old, new]))] == [True, False]
+    assert db.sql("SELECT v FROM t ORDER BY v") == [(1,), (2,)]
+
+
 def test_new_commands_take_one_insert_and_no_lookup(lite):
     resource = lite.effect(INSERT, schema="CREATE TABLE t (v, id UNIQUE DEFAULT (random()))")
     lite.send(0)
