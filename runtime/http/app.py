@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.exposition import generate_latest
@@ -19,7 +18,17 @@ from . import cluster, commands, openapi, page, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .metrics import scrape
-from .operations import BODY_BYTES_MAX, Call, Json, Operation, Refusal, decode_query, error_answer, read_body
+from .operations import (
+    BODY_BYTES_MAX,
+    Call,
+    Json,
+    Operation,
+    Refusal,
+    decode_query,
+    error_answer,
+    path_prefix,
+    read_body,
+)
 from .pacing import Pacer
 from .prepared import PreparedSubmission
 from .view import ComposedView
@@ -81,23 +90,26 @@ class NodeApp:
             scope[CONNECTION].trust()
         operation, named = _route(scope, path)
         query = decode_query(scope["query_string"], operation.query)
-        data = await read_body(operation, headers, receive) if operation.method == "POST" else b""
+        data = await read_body(self._backend, operation, headers, receive) if operation.method == "POST" else b""
         call = Call(self._backend, session, operation, scope, headers, named, query, data)
-        if operation is commands.SUBMIT and CONNECTION in scope:
+        if operation is commands.SUBMIT and CONNECTION in scope and b"content-encoding" not in headers:
             scope[CONNECTION].prepare(PreparedSubmission(call, scope[CONNECTION]))
         return await operation.handler(call)
 
     async def _other(self, path: str, scope: Scope, headers: dict[bytes, bytes]) -> HttpAnswer:
         if scope["method"] not in ("GET", "HEAD"):
             raise _wrong_method(scope["method"], {"GET"})
-        prefix = quote(scope.get("root_path", ""))
+        prefix = path_prefix(scope, headers)
         if not path:  # The page's URLs are relative.
             return HttpAnswer(307, headers=(("Location", f"{prefix}/"),))
         if path == "/openapi.json" or path in page.assets():
             self._callers.admit_to_files(scope, headers)
             if path == "/openapi.json":
                 return _document(prefix)
-            return HttpAnswer(200, *page.assets()[path], tuple(page.HEADERS.items()))
+            body, content_type = page.assets()[path]
+            if path == "/" and prefix:  # A proxy may serve the page at /prefix too, where relative URLs go astray.
+                body = body.replace(b'="page/', f'="{prefix}/page/'.encode())
+            return HttpAnswer(200, body, content_type, tuple(page.HEADERS.items()))
         if CONNECTION not in scope:  # A host application may be public.
             self._callers.session(scope, headers)
         if path == "/metrics":

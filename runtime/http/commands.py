@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
-from urllib.parse import quote, quote_from_bytes
+from urllib.parse import quote_from_bytes
 
 from msgspec import UNSET, Meta, Raw, Struct, field
 from starlette.responses import StreamingResponse
@@ -33,6 +33,7 @@ from .operations import (
     decode,
     encode,
     error_answer,
+    path_prefix,
     seconds,
     stored_value,
 )
@@ -196,7 +197,7 @@ async def submit_command(call: Call) -> Any:
     finally:
         if first[1] is command:
             del in_flight[operation_id]
-    return submitted(quote(call.scope.get("root_path", "")), command, answer)
+    return submitted(path_prefix(call.scope, call.headers), command, answer)
 
 
 def submitted(prefix: str, command: codec.Command, answer: Answer) -> Json:

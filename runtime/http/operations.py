@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import gzip
+import io
+import re
+import zlib
 from codecs import BOM_UTF8
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Annotated, Any, NamedTuple, TypeVar, get_origin
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, quote
 
 import msgspec
 from msgspec import Meta, Struct
@@ -24,6 +28,7 @@ from .backend import Backend, Session
 T = TypeVar("T")
 
 BODY_BYTES_MAX = 4 << 20
+"""Applies to a compressed body both before and after it is unpacked."""
 _INLINE_BYTES = 1 << 10
 _ON_LOOP_BYTES = 64 << 10
 """Larger bodies are parsed on a thread: a megabyte of numbers takes longer than a heartbeat."""
@@ -32,6 +37,8 @@ LINES = "application/x-ndjson"
 BYTES = "application/octet-stream"
 """Accepted for JSON lines, because generated clients can send nothing else."""
 _MEDIA_TYPES = {JSON: (JSON,), LINES: (LINES, "application/jsonl", BYTES)}
+_GZIP_MAGIC = b"\x1f\x8b"
+_PREFIX = re.compile(rb"(/[\w.~%@:+=-]+)*")
 _STATUS_OF_CODE = {
     "INTERNAL": 500, "UNAUTHENTICATED": 401, "TOO_LARGE": 413, "OPERATION_ID_REUSED": 422, "OPERATION_ID_EXPIRED": 422,
     "TRANSFER_REFUSED": 409, "SCOPE_HELD": 409, "LEASE_LOST": 409,
@@ -132,7 +139,17 @@ class Call:
         return found
 
 
-async def read_body(operation: Operation, headers: dict[bytes, bytes], receive: Receive) -> bytes:
+def path_prefix(scope: Scope, headers: dict[bytes, bytes]) -> str:
+    """What the caller's URLs have before the API's own paths: a reverse proxy's prefix, then the mount point."""
+    mounted = quote(scope.get("root_path", ""))
+    # Each proxy of a chain appends its prefix. Only a plain path is used, so the header cannot name another host.
+    forwarded = b"".join(each.strip().rstrip(b"/") for each in headers.get(b"x-forwarded-prefix", b"").split(b","))
+    prefix = forwarded.decode() if _PREFIX.fullmatch(forwarded) else ""
+    # The server of a host application may have put the proxy's prefix into root_path already.
+    return mounted if f"{mounted}/".startswith(f"{prefix}/") else prefix + mounted
+
+
+async def read_body(backend: Backend, operation: Operation, headers: dict[bytes, bytes], receive: Receive) -> bytes:
     parts, size, more = [], 0, True
     while more:
         message = await receive()
@@ -147,7 +164,25 @@ async def read_body(operation: Operation, headers: dict[bytes, bytes], receive: 
     if (size or given) and given not in _MEDIA_TYPES[operation.media_type]:
         hint = "send JSON lines to /v1/batch" if given in _MEDIA_TYPES[LINES] else "set that header"
         raise Refusal(415, "USAGE", f"the Content-Type must be {operation.media_type}", hint)
-    return b"".join(parts).removeprefix(BOM_UTF8)
+    data = b"".join(parts)
+    coding = headers.get(b"content-encoding", b"").strip().lower()
+    if coding not in (b"", b"identity", b"gzip", b"x-gzip"):
+        raise Refusal(415, "USAGE", "the Content-Encoding must be gzip", "use gzip, or do not compress the body")
+    # JSON never starts like gzip, so a compressed file is also recognised without the header.
+    if coding.endswith(b"gzip") or data.startswith(_GZIP_MAGIC):
+        data = await backend.parsing_large.run(partial(_unpack, data), on_thread=True)
+    return data.removeprefix(BOM_UTF8)
+
+
+def _unpack(data: bytes) -> bytes:
+    try:
+        with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+            data = file.read(BODY_BYTES_MAX + 1)
+    except (OSError, EOFError, zlib.error) as error:
+        raise CommandInvalid(f"the body is not valid gzip: {error}") from None
+    if len(data) > BODY_BYTES_MAX:
+        raise Refusal(413, "TOO_LARGE", f"the unpacked body is longer than {BODY_BYTES_MAX} bytes", "split it")
+    return data
 
 
 def decode(data: bytes, model: type[T]) -> T:

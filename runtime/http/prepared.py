@@ -13,7 +13,7 @@ from ...raft.node.admin.calls import request_failure
 from ...raft.ports import Answer, AnswerStatus
 from ...transport.http_connection import HttpConnection
 from .commands import WAITS, command_of, key_of, submitted
-from .operations import Call, error_answer, seconds
+from .operations import Call, error_answer, path_prefix, seconds
 
 
 class PreparedSubmission:
@@ -21,6 +21,7 @@ class PreparedSubmission:
 
     def __init__(self, call: Call, connection: HttpConnection) -> None:
         self._backend, self._session, self._connection = call.backend, call.session, connection
+        self._prefix = path_prefix(call.scope, call.headers)
         self._generate_id = call.query.generate_id
         self._wait, self._timeout_s = WAITS[call.query.wait], seconds(call.query.timeout)
 
@@ -67,7 +68,7 @@ class PreparedSubmission:
         del self._backend.in_flight[self._command.operation_id]
 
     def _succeed(self, answer: Answer) -> None:
-        self._respond(*submitted("", self._command, answer).encoded())
+        self._respond(*submitted(self._prefix, self._command, answer).encoded())
 
     def _respond(self, status: int, headers: list[tuple[bytes, bytes]], body: bytes) -> None:
         self._release()

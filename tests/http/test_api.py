@@ -1,6 +1,8 @@
 """The HTTP API of a single node."""
 
 import asyncio
+import gzip
+import json
 import sqlite3
 from contextlib import closing
 from urllib.parse import quote
@@ -117,6 +119,33 @@ async def test_values_and_ids_come_back_exactly(http):
         shown = await http.get(response.headers["location"])
         assert shown.json()["id"] == key
         assert numbers % padding in shown.text
+
+
+async def test_urls_include_the_prefix_of_a_reverse_proxy(http):
+    prefixes = {"/outbox/": "/outbox", "/a, /b": "/a/b", "/": "", "//other.test": "", '/"><b>': "", "http://a.test": ""}
+    for header, prefix in prefixes.items():
+        http.headers["X-Forwarded-Prefix"] = header
+        for key in ("first", "prepared"):
+            assert (await submit(http, key)).headers["location"] == f"{prefix}/v1/commands/{key}"
+        assert (await http.get("/openapi.json")).json()["servers"] == [{"url": prefix or "/"}]
+        assert f'src="{prefix and prefix + "/"}page/main.js"' in (await http.get("/")).text
+
+
+async def test_a_compressed_body_is_unpacked_or_refused_as_a_whole(http):
+    def post(body, coding="gzip"):
+        headers = {"Content-Type": "application/x-ndjson", "Content-Encoding": coding}
+        return http.post("/v1/batch?wait=done", content=body, headers=headers)
+
+    def packed(cents):
+        return gzip.compress(json.dumps(CREDIT | {"id": f"c{cents}", "payload": {"cents": cents}}).encode() + b"\n")
+
+    await post(packed(1) + packed(2), "GZIP")
+    await post(packed(3), "identity")
+    assert problem(await post(packed(4)[:-3])) == (400, "COMMAND_INVALID")
+    assert problem(await post(b"{}")) == (400, "COMMAND_INVALID")
+    assert problem(await post(packed(5), "br")) == (415, "USAGE")
+    assert problem(await post(packed(6) + gzip.compress(b" " * (4 << 20)))) == (413, "TOO_LARGE")
+    assert sorted(ledger(http)) == [1, 2, 3]
 
 
 async def test_dead_letters_are_redriven_resolved_and_discarded(http):

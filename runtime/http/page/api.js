@@ -1,6 +1,7 @@
-// Requests to the HTTP API. URLs are relative, so the page also works under a path prefix.
+// Requests to the HTTP API. URLs are relative to this file, so the page also works under a path prefix.
 
-const TOKEN_KEY = `fencepost-token:${location.pathname}`;
+const BASE = new URL("..", import.meta.url);
+const TOKEN_KEY = `fencepost-token:${BASE.pathname}`;
 const READ_TIMEOUT_MS = 4000;
 const ACTION_TIMEOUT_MS = 35000;
 
@@ -18,7 +19,7 @@ async function request(path, options, timeoutMs) {
   const signal = AbortSignal.timeout(timeoutMs);
   let response, text;
   try {
-    response = await fetch(`v1/${path}`, { ...options, headers, signal, cache: "no-store" });
+    response = await fetch(`${BASE}v1/${path}`, { ...options, headers, signal, cache: "no-store" });
     text = await response.text();
   } catch {
     throw new Error(`${location.host} ${signal.aborted ? "does not answer" : "cannot be reached"}`);
