@@ -1,7 +1,7 @@
 """Feature levels. A cluster's level says which entries its log may hold; it is set in the log and only rises.
 
-Level 1 is version 0.1.0. Level 2 adds the entry kinds ``CLUSTER`` and ``COORDINATION``. Wherever a level is recorded,
-the first version that supports it is recorded too, so that older software can say what to install.
+Level 1 is version 0.1.0, and docs/upgrade.md lists what the later levels add. Wherever a level is recorded, the first
+version that supports it is recorded too, so that older software can say what to install.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from .errors import ClientError, HandshakeRefused, Outcome
 
-FIRST_VERSIONS = {1: "0.1.0", 2: "0.2.0"}
+FIRST_VERSIONS = {1: "0.1.0", 2: "0.2.0", 3: "0.3.0"}
 SUPPORTED_LEVEL = max(FIRST_VERSIONS)
 
 

@@ -227,9 +227,11 @@ _PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
 
 
 def encode(entry: OutboxEntry) -> bytes:
-    if type(entry) is Command and not entry[5] and not entry[6]:
-        # Omit unset times, so that older versions can read the entry.
-        return SUBMIT_HEAD + _ENCODER.encode(entry[:5])
+    if type(entry) is Command:
+        # Unpacking fails if Command gains a field, which therefore cannot be left out of the log by accident.
+        operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = entry
+        if not not_before_ns and not deadline_ns:  # Omit unset times, so that older versions can read the entry.
+            return SUBMIT_HEAD + _ENCODER.encode((operation_id, resource, effect, lane, payload))
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 
@@ -319,7 +321,7 @@ def digest(command: Command) -> bytes:
     Length prefixes make the input unambiguous. Times are excluded, so that a script with ``--not-before +10m`` can be
     run again; the first submission's times apply.
     """
-    return digest_fields(*command[1:5])
+    return digest_fields(command.resource, command.effect, command.lane, command.payload)
 
 
 def digest_fields(resource: str, effect: str, lane: str, payload: bytes) -> bytes:

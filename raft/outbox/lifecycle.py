@@ -305,6 +305,8 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         state.terms -= record_term(active)
     state.tokens[resource] = activation
     state.terms += record_term(activation)
+    if state.level >= 3:
+        record_fenced_term(state, activation)
     arrows = TRANSITIONS[trigger]
     changed = []
     for operation in state.pending.get(resource, {}).values():
@@ -326,6 +328,11 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         ActivationRecord(entry.index, entry.time_ns, activation, len(changed) - in_doubt, in_doubt),
     )
     return changed
+
+
+def record_fenced_term(state: OutboxState, activation: Activation) -> None:
+    if activation.guarantee == FENCED:
+        state.fenced_terms[activation.resource] = activation.token.term
 
 
 def apply_election(state: OutboxState, entry: Entry, election: Election) -> None:

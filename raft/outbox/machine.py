@@ -84,7 +84,10 @@ class OutboxMachine(OutboxState):
         return results
 
     def level_raised(self, level: int, index: int) -> None:
-        self.compact = level >= 2
+        if self.level < 3 <= level:
+            for activation in (*(record.activation for record in self.activations), *self.tokens.values()):
+                lifecycle.record_fenced_term(self, activation)
+        self.level = level
 
     def remembers_from(self) -> int:
         """The index below which every command is final and forgotten; 0 if none is, or retention is off.

@@ -53,7 +53,7 @@ def _way_to_cancel(state: OutboxState, entry: Entry, operation: Operation, cance
     own = operation.term == entry.term or (token is not None and token.term == entry.term)
     fenced = is_fenced(state, operation.resource)
     heard_of_all = is_certainly_unapplied(state, entry, operation)
-    on_record = own or waits_for_its_dispatch(operation) or not _was_fenced(state, operation.resource)
+    on_record = own or waits_for_its_dispatch(operation) or not was_fenced(state, operation)
     if heard_of_all and on_record:
         return Trigger.CANCEL
     if not fenced:
@@ -147,10 +147,15 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Opera
     return changed
 
 
-def _was_fenced(state: OutboxState, resource: str) -> bool:
-    """Whether any remembered activation found the resource fenced. Its guarantee can change over time."""
+def was_fenced(state: OutboxState, operation: Operation) -> bool:
+    """Whether a leader may have executed the operation as fenced. The guarantee of a resource can change over time.
+
+    Below feature level 3 only the most recent activations are consulted, so the answer can wrongly be no.
+    """
+    if state.level >= 3:
+        return state.fenced_terms.get(operation.resource, 0) >= operation.term
     made = (record.activation for record in state.activations)
-    return any(each.resource == resource and each.guarantee == FENCED for each in made)
+    return any(each.resource == operation.resource and each.guarantee == FENCED for each in made)
 
 
 def waits_for_its_dispatch(operation: Operation) -> bool:

@@ -21,9 +21,11 @@ from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import operation_terms, other_terms, sum_of
 
-FORMAT_VERSION = 4
+FORMAT_VERSION = 5
 """Version 2 added ``Head.terms``. Version 3 added retention and the operation fields after ``rows``.
-Version 4 added the archive and compact operations; below feature level 2, version 3 is written."""
+Version 4 added the archive and compact operations. Version 5 added the chunk of :class:`Additions`."""
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5}
+"""The version that is written at each feature level."""
 OPERATIONS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
 """The target size of a chunk. Encoding one holds the GIL, which blocks the node's loop."""
@@ -31,6 +33,7 @@ CHUNK_BYTES = 1 << 20
 _HEAD = b"H"
 _OPERATIONS = b"O"
 _ARCHIVE = b"A"
+_ADDITIONS = b"X"
 _BLOCK = b"B"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
@@ -56,6 +59,12 @@ class ArchiveHead(NamedTuple):
     unsealed: int
     inputs: int
     volumes: list[VolumeName]
+
+
+class Additions(msgspec.Struct, omit_defaults=True):
+    """The state that was added at feature level 3. It is stored as a map, so the field names are part of the format."""
+
+    fenced_terms: list[tuple[str, int]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -84,7 +93,7 @@ class CapturedChunks(Iterator[bytes]):
 
     def __init__(self, state: OutboxState) -> None:
         self._capture = state.captures.take(state.by_index, state.last_applied)
-        self._chunks = encode_state(head_of(state), self._capture.records(), _archive_chunks(state))
+        self._chunks = encode_state(head_of(state), self._capture.records(), _level_chunks(state), state.level)
 
     def __next__(self) -> bytes:
         try:
@@ -97,27 +106,33 @@ class CapturedChunks(Iterator[bytes]):
         self._capture.ended = True  # Abandoned: the machine can stop making copies for it.
 
 
-def _archive_chunks(state: OutboxState) -> Iterator[bytes] | None:
+def _level_chunks(state: OutboxState) -> Iterable[bytes]:
+    """The chunks that the feature levels above 1 add between the head and the operations."""
     if not state.compact:
-        return None
+        return ()
     archive = state.archive
     names, loose = [volume.name for volume in archive.volumes], [block.volume for block in archive.loose]
     head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
-    return chain([_ARCHIVE + _ENCODER.encode(head)], (_BLOCK + each.read(0, each.name.size) for each in loose))
+    chunks = [_ARCHIVE + _ENCODER.encode(head)]
+    if state.level >= 3:
+        chunks.append(_ADDITIONS + _ENCODER.encode(Additions(sorted(state.fenced_terms.items()))))
+    return chain(chunks, (_BLOCK + each.read(0, each.name.size) for each in loose))
 
 
-def encode_state(head: Head, records: Iterable[Operation], archive: Iterable[bytes] | None = None) -> Iterator[bytes]:
+def encode_state(
+    head: Head, records: Iterable[Operation], middle: Iterable[bytes] = (), level: int = 1
+) -> Iterator[bytes]:
     """Lazily encode the chunks of a snapshot."""
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
-    for chunk in _body(head, records, archive):
+    for chunk in _body(head, records, middle, level):
         hasher.update(chunk)
         yield chunk
     yield _TAIL + hasher.digest()
 
 
-def _body(head: Head, records: Iterable[Operation], archive: Iterable[bytes] | None) -> Iterator[bytes]:
-    yield _HEAD + bytes((3 if archive is None else 4,)) + _ENCODER.encode(head)
-    yield from archive or ()
+def _body(head: Head, records: Iterable[Operation], middle: Iterable[bytes], level: int) -> Iterator[bytes]:
+    yield _HEAD + bytes((_VERSION_OF_LEVEL[level],)) + _ENCODER.encode(head)
+    yield from middle
     part: list[Operation] = []
     size = 0
     for record in records:
@@ -143,6 +158,9 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     if first[1] >= 4:
         hasher.update(second := next(stream, b""))
         skipped = _load_archive(state, second, list(contents.volumes))
+    if first[1] >= 5:
+        hasher.update(third := next(stream, b""))
+        _load_additions(state, third)
     for chunk in stream:
         kind = chunk[:1]
         if kind == _TAIL:
@@ -193,7 +211,7 @@ def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> in
         raise _corrupt(f"the head of its archive cannot be decoded: {error}") from error
     if head.volumes != [volume.name for volume in volumes]:
         raise _corrupt("it does not come with the volumes that it refers to")
-    state.compact, state.unsealed, state.inputs, state.archive.first = True, head.unsealed, head.inputs, head.first
+    state.level, state.unsealed, state.inputs, state.archive.first = 2, head.unsealed, head.inputs, head.first
     state.archive.volumes.extend(volumes)
     for volume in volumes:
         number, offset = volume.name.number, 0
@@ -203,6 +221,14 @@ def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> in
                 _load_block(state, block, head.skipped)
             number, offset = number + 1, offset + block.size
     return head.skipped
+
+
+def _load_additions(state: OutboxState, chunk: bytes) -> None:
+    try:
+        additions = msgspec.msgpack.decode(chunk[1:], type=Additions)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"the state of feature level 3 cannot be decoded: {error}") from error
+    state.level, state.fenced_terms = 3, dict(additions.fenced_terms)
 
 
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:

@@ -34,8 +34,8 @@ class OutboxState:
     """Plain data, changed only by the outbox's rules."""
 
     def __init__(self) -> None:
-        self.compact = False
-        """Whether operations are compact and get archived: from feature level 2."""
+        self.level = 1
+        """The cluster's feature level. A rule that has changed keeps its old result below the level of the change."""
         self.by_id = OperationsById()
         self.by_index = OperationsByIndex()
         """These two have the *resident* operations: all that are not archived."""
@@ -61,6 +61,8 @@ class OutboxState:
         """By resource: how many operations are in each state."""
         self.tokens: dict[str, Activation] = {}
         """By resource: the activation with the highest token applied so far."""
+        self.fenced_terms: dict[str, int] = {}
+        """By resource: the last term in which it was activated as fenced. Empty below feature level 3."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.terms = 0
@@ -70,6 +72,11 @@ class OutboxState:
         """Index of the last outbox entry applied; entries of other kinds do not move it."""
         self.captures = Captures()
         """Open snapshots of this state. They stay with it when the machine adopts another."""
+
+    @property
+    def compact(self) -> bool:
+        """Whether operations are compact and get archived."""
+        return self.level >= 2
 
     @property
     def done_watermark(self) -> int:

@@ -15,23 +15,28 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from struct import Struct
-from typing import TYPE_CHECKING
 
 import google_crc32c
 import msgspec
 
 from ..core.token import FencingToken
+from .codec import Activation, Retention
 from .operation import HistoryRow, Operation, OperationState
-
-if TYPE_CHECKING:
-    from .codec import Activation, Retention
-    from .state import ActivationRecord, ElectionRecord, OutboxState
+from .state import ActivationRecord, ElectionRecord, OutboxState
 
 DIGEST_VERSION = 2
 """Increment it whenever the computation changes. Digests of different versions are not compared."""
 COMPACT_DIGEST_VERSION = 3
 
 DIGEST_BYTES = 8
+
+_RECORD_TAGS: dict[type, bytes] = {
+    Activation: b"Activation",
+    ActivationRecord: b"ActivationRecord",
+    ElectionRecord: b"ElectionRecord",
+    Retention: b"Retention",
+}
+"""Stored snapshots include these bytes in their digest, so they must stay the same when a class is renamed."""
 
 _MASK = (1 << 64) - 1
 _OPERATION = Struct(">QQQ").pack
@@ -85,7 +90,7 @@ def course_term(operation: Operation) -> int:
 
 
 def record_term(record: Activation | ActivationRecord | ElectionRecord | Retention) -> int:
-    crc = _crc_of(type(record).__name__.encode() + _encode(record))
+    crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record))
     return crc * crc
 
 
@@ -131,5 +136,7 @@ def digest_of(state: OutboxState) -> bytes:
     if state.compact:
         counts = sorted((name, list(each.values())) for name, each in state.counts.items() if any(each.values()))
         summary += _encode((state.inputs, state.unsealed, counts))
+    if state.fenced_terms:
+        summary += _encode(sorted(state.fenced_terms.items()))
     version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION
     return bytes((version,)) + hashlib.blake2b(summary, digest_size=DIGEST_BYTES).digest()

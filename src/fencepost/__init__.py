@@ -17,7 +17,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
         "run `git config core.symlinks true` and `git checkout -- src`, or install the published wheel"
     )
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 if TYPE_CHECKING:
     from typing import Self

@@ -63,7 +63,7 @@ async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret
 
     async def check_access(operation_id):
         cluster.start("n1")
-        assert (await cluster.ready())["feature_level"] == 2
+        assert (await cluster.ready())["feature_level"] == 3
         async with cluster.client(credentials=shop) as client:
             assert (await client.submit(credit(operation_id))).state == "succeeded"
             with pytest.raises(PermissionDenied, match="submit:mail"):

@@ -162,7 +162,7 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_level_
     cluster.start("n3", "n4")
     assert await cluster.exit_code("n3", within_s=60) == 2
     await logged(cluster, "n3", "STORAGE_FORMAT_UNKNOWN")
-    await logged(cluster, "n4", "needs fencepost 0.2.0")
+    await logged(cluster, "n4", "needs fencepost 0.3.0")
 
     await cluster.stop()
     found = audit(cluster, acknowledged, voters=("n1", "n2", "n3"))

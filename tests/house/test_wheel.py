@@ -89,13 +89,13 @@ def owner(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_the_wheel_holds_the_modules_of_the_folders_and_nothing_else(wheel: Path) -> None:
     names = {name for name in zipfile.ZipFile(wheel).namelist() if not name.endswith("/")}
-    information = {name for name in names if name.split("/")[0] == "fencepost-0.2.0.dist-info"}
+    information = {name for name in names if name.split("/")[0] == "fencepost-0.3.0.dist-info"}
     assert information
     assert names - information == package_files()
 
 
 def test_pytest_finds_its_plugin_in_the_wheel(wheel: Path) -> None:
-    declared = zipfile.ZipFile(wheel).read("fencepost-0.2.0.dist-info/entry_points.txt").decode()
+    declared = zipfile.ZipFile(wheel).read("fencepost-0.3.0.dist-info/entry_points.txt").decode()
     assert "[pytest11]\nfencepost = fencepost.jepsen.contracts.plugin" in declared
 
 
@@ -142,7 +142,7 @@ def test_import_fencepost_loads_no_command_line_http_metrics_or_tui_library(owne
 
 
 def test_the_command_is_installed(owner: Path, tmp_path: Path) -> None:
-    assert "0.2.0" in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
+    assert "0.3.0" in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
 
 
 def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Path) -> None:
@@ -160,4 +160,4 @@ def test_the_wheel_installs_with_what_it_asks_for(wheel: Path, tmp_path: Path) -
     python = tmp_path / "venv" / "bin" / "python"
     run(python, "-m", "pip", "install", "--quiet", wheel, cwd=tmp_path)
     run(python, "-m", "pip", "check", cwd=tmp_path)
-    assert "0.2.0" in run(python.parent / "fencepost", "--version", cwd=tmp_path)
+    assert "0.3.0" in run(python.parent / "fencepost", "--version", cwd=tmp_path)

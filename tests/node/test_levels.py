@@ -21,7 +21,7 @@ from .test_members import add
 from .test_snapshots import SMALL, work
 from .world import World
 
-LATER = "feature level 3, which needs fencepost 9.9"
+LATER = "feature level 4, which needs fencepost 9.9"
 
 
 @pytest.fixture
@@ -55,14 +55,14 @@ def levels(world):
     return {node.levels.level for node in world.up()}
 
 
-@pytest.mark.parametrize(("configured", "make"), [(0, World), (2, without_n3)])
+@pytest.mark.parametrize(("configured", "make"), [(0, World), (3, without_n3)])
 def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make):
     initial_level(configured)
     with make() as world:
         leader = world.leader()
         assert leader.applier.cluster.state.level_index == 1
-        assert world.reply(leader, "status")["feature_level"] == 2
-        assert levels(world) == {node.directory.level for node in world.up()} == {2}
+        assert world.reply(leader, "status")["feature_level"] == 3
+        assert levels(world) == {node.directory.level for node in world.up()} == {3}
 
 
 @pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
@@ -79,6 +79,15 @@ def test_without_the_setting_a_new_cluster_rises_even_after_restarts(initial_lev
             assert world.error(leader, "cert.revoke", serial="1").code == "NOT_LEADER"  # Clients retry.
         else:
             world.start("n3")
+        assert levels(world) == {3}
+
+
+def test_a_new_cluster_rises_no_higher_than_its_last_voter_supports(initial_level, announced):
+    initial_level(0)
+    announced["n3"] = {"supported_level": 2}
+    with without_n3() as world:
+        world.leader()
+        world.start("n3")
         assert levels(world) == {2}
 
 
@@ -112,8 +121,8 @@ def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, a
         leader = world.lead("n4")
         world.reply(leader, "cluster.upgrade", dry_run=True)
         assert levels(world) == {1}
-        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": 2}
-        assert levels(world) == {2}
+        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": 3}
+        assert levels(world) == {3}
 
 
 @pytest.mark.parametrize("configured", [0, 2])
@@ -153,7 +162,7 @@ def test_a_level_that_arrives_in_a_snapshot_is_recorded_at_once():
         assert node.directory.level == 1
         add(world, leader, "n4", learner=True)
         world.settle_log()
-        assert (node.directory.level, node.levels.known.level) == (2, 2)
+        assert (node.directory.level, node.levels.known.level) == (3, 3)
 
 
 def test_an_old_node_cannot_be_added_after_the_raise(announced):
@@ -162,12 +171,12 @@ def test_an_old_node_cannot_be_added_after_the_raise(announced):
         leader = world.leader()
         old = world.join("n4")
         world.advance(0.2)
-        assert "needs fencepost 0.2.0" in world.error(leader, "member.add", node="n4", address="n4:1").message
+        assert "needs fencepost 0.3.0" in world.error(leader, "member.add", node="n4", address="n4:1").message
         assert (old.raft.log.last_index, leader.raft.configuration.learners) == (0, ())
 
 
 def test_a_node_stops_when_its_peers_have_a_later_level(announced):
-    announced["n1"] = {"supported_level": 3, "level": 3, "level_needs": "9.9"}
+    announced["n1"] = {"supported_level": 4, "level": 4, "level_needs": "9.9"}
     with without_n3() as world:
         node = world.nodes["n2"]
         world.until(node.loop.failed.done)
@@ -179,9 +188,9 @@ def test_a_node_stops_when_its_peers_have_a_later_level(announced):
 def test_a_later_level_in_the_log_or_a_snapshot_changes_nothing():
     applier = Applier({EntryKind.EMBEDDED: PlainLog()})
     with pytest.raises(LevelUnsupported, match=LATER):
-        applier.apply([Entry(1, 1, EntryKind.CLUSTER, 0, encode_change(RaiseLevel(3, "9.9")))])
+        applier.apply([Entry(1, 1, EntryKind.CLUSTER, 0, encode_change(RaiseLevel(4, "9.9")))])
     for unknown_machines in ([], [(9, [b"?"])]):
-        later = [(4, [b'{"level":3,"needs":"9.9","tokens":7}']), (3, PlainLog().snapshot()), *unknown_machines]
+        later = [(4, [b'{"level":4,"needs":"9.9","tokens":7}']), (3, PlainLog().snapshot()), *unknown_machines]
         with pytest.raises(LevelUnsupported, match=LATER):
             applier.prepare(encode_snapshot(later))
     assert (applier.last_applied, applier.cluster.level) == (0, 1)
@@ -194,9 +203,9 @@ def test_a_directory_of_a_later_level_is_left_untouched(tmp_path, monkeypatch):
     def files():
         return {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file() and path.name != "lock"}
 
-    monkeypatch.setitem(level_module.FIRST_VERSIONS, 3, "9.9")
+    monkeypatch.setitem(level_module.FIRST_VERSIONS, 4, "9.9")
     directory = open_directory()
-    directory.record_level(3)
+    directory.record_level(4)
     directory.close()
     before = files()
     with pytest.raises(LevelUnsupported, match=LATER):

@@ -176,7 +176,7 @@ class FeatureLevels(LoopObserver):
         ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
         if ready and self._raised_in_term != term and (self._needed or not self._unmet()):
             self._raised_in_term = term
-            self.propose(level_entry(SUPPORTED_LEVEL), {}, self._raise_ended, bool)
+            self.propose(level_entry(self._common_level()), {}, self._raise_ended, bool)
 
     def _raise_ended(self, body: Any, error: BaseException | None) -> None:
         self._raised_in_term = 0
