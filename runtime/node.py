@@ -55,6 +55,7 @@ class ComposedNode(AssembledNode):
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
         parts = parts or Parts()
+        self._platform = parts.platform
         event_loop = asyncio.get_running_loop()
         sources = {name: Source(each.kind, each.connector(os.environ)) for name, each in configuration.sources.items()}
         directory = DataDirectory.open(
@@ -110,6 +111,7 @@ class ComposedNode(AssembledNode):
             known_instances=self.directory.known_instances(),
             remember_instance=self.directory.remember_instance,
             clock=self.clock,
+            resolver=self._platform.resolver,
             on_failure=loop.fail,
             tls=self.tls,
         )
@@ -118,7 +120,12 @@ class ComposedNode(AssembledNode):
         """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
         node = self.configuration.node
         credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of)
-        return Client([node.client], cluster_id=self.configuration.cluster.id, credentials=credentials)
+        return Client(
+            [node.client],
+            cluster_id=self.configuration.cluster.id,
+            credentials=credentials,
+            resolver=self._platform.resolver,
+        )
 
     async def start(self) -> None:
         for warning in plain_warnings(self.configuration):

@@ -10,6 +10,7 @@ from typing import Any
 from ..raft.effects.policy import ActivationPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
 from ..raft.ports import Machine, Resource
+from ..transport.address import Resolver
 
 Last = Callable[[], Coroutine[Any, Any, None]]
 """Cleanup to run on the effects loop once it is idle."""
@@ -17,6 +18,13 @@ Last = Callable[[], Coroutine[Any, Any, None]]
 
 def own_thread(loop: asyncio.AbstractEventLoop, last: Last) -> EffectsRuntime:
     return ThreadRuntime(loop, last=last)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Platform:
+    """What a node takes from the operating system. A test cluster replaces it; None stands for the real thing."""
+
+    resolver: Resolver | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,3 +42,4 @@ class Parts:
     """What commands for these resources mean, JSON-like, by resource: nodes compare a digest of it."""
     lease_reads: bool = False
     """``Options.lease_reads``."""
+    platform: Platform = field(default_factory=Platform)

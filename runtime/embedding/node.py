@@ -18,7 +18,7 @@ from ...raft.node.reads import Consistency
 from ...transport.client.claim import TTL_S
 from ...transport.client.holder import Campaign
 from ..config import NodeConfiguration, retry_policy
-from ..parts import Parts
+from ..parts import Parts, Platform
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
 from .envelope import Envelope, Retention, decode_envelope, encode_envelope
@@ -107,6 +107,7 @@ class Node(Generic[C, R]):
         self._home: Home | None = None
         self._user_machine = machine
         self._use: MachineUse | None = None
+        self._platform = Platform()
 
     # -- lifecycle ----------------------------------------------------------------------------------
 
@@ -117,7 +118,7 @@ class Node(Generic[C, R]):
                 "a node can only be entered once", next_step="create a new Node with the same data_dir"
             )
         outbox = self._outbox
-        parts = Parts(machine=self._machine, lease_reads=self._lease_reads)
+        parts = Parts(machine=self._machine, lease_reads=self._lease_reads, platform=self._platform)
         if outbox is not None:
             parts = _with_outbox(parts, outbox, self._configuration)
         if self._user_machine is not None:

@@ -1,12 +1,7 @@
-"""Prove a declared guarantee: a matrix of faults, run against a handler or a resource of your own.
+"""Tools for testing your own code against fencepost. See docs/testing.md.
 
-    from fencepost.testing import World, effect_contract
-
-    report = effect_contract(LedgerWorld, "fenced")
-    print(report)
-    report.check()
-
-docs/testing.md says how. pytest has a fixture ``effect_contract`` and a marker of that name besides.
+:func:`effect_contract` checks a handler's declared guarantee under faults; pytest has a fixture and a marker of that
+name too. :class:`Cluster` runs several nodes in the test's process.
 """
 
 from __future__ import annotations
@@ -14,10 +9,12 @@ from __future__ import annotations
 from .jepsen.contracts.report import CellReport, ContractViolated, Report, Verdict
 from .jepsen.contracts.run import effect_contract
 from .jepsen.contracts.world import ClaimedEffect, NotShown, World
+from .jepsen.embedded.cluster import Cluster
 
 __all__ = [
     "CellReport",
     "ClaimedEffect",
+    "Cluster",
     "ContractViolated",
     "NotShown",
     "Report",

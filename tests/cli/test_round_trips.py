@@ -16,7 +16,7 @@ from hypothesis import example, given, settings
 from fencepost import Client, Command, CommandInvalid, OperationIdReused, Outbox
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.values import DEPTH_MAX, dumps, parse
-from tests.embedding.support import Embedded
+from tests.embedding.support import counting
 from tests.strategies import exact, json_texts
 
 from .running import PROGRAM, environment, run
@@ -147,7 +147,7 @@ async def test_embedded(tmp_path):
     def round_trip(text):
         assert exact(dumps(asyncio.run_coroutine_threadsafe(echoed(parse(text)), loop).result())) == exact(text)
 
-    async with Embedded(tmp_path, make=lambda: outbox):
+    async with counting(tmp_path, outbox=lambda: outbox):
         await asyncio.to_thread(round_trip)
         with pytest.raises(CommandInvalid, match=r"Infinity is not a JSON number at \$\.a"):
             await echoed({"a": 1e999})
@@ -162,7 +162,7 @@ class Order:
 async def test_typed_payloads_keep_decimals_and_replay_sets_stored_in_any_order(tmp_path):
     outbox, echo, received = mirror(Order)
     amounts = [Decimal("1.10"), Decimal("98765432109876543.21")]
-    async with Embedded(tmp_path, make=lambda: outbox) as cluster:
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
         address = cluster.settings_of("n1").client
         await submit_bytes(address, "numbers", b'{"amounts":[1.10,98765432109876543.21],"tags":["a","b","c"]}')
         await submit_bytes(address, "short", b'{"amounts":[0.1],"tags":[]}')

@@ -23,7 +23,7 @@ from fencepost import (
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.core.level import LevelTooLow
 from fencepost.runtime.http.metrics import scrape
-from tests.embedding.support import Embedded
+from tests.embedding.support import counting
 from tests.house.test_benchmarks import run
 from tests.waiting import eventually_async
 
@@ -54,7 +54,7 @@ async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thre
             assert leader.wait_lost(30)
         return leader
 
-    async with Embedded(tmp_path) as cluster, Client([cluster.settings_of("n1").client]) as client:
+    async with counting(tmp_path) as cluster, Client([cluster.settings_of("n1").client]) as client:
         node = cluster.nodes["n1"]
         async with node.lead("jobs", ttl_s=3600) as first:
             with pytest.raises(ScopeHeld):

@@ -13,7 +13,7 @@ import pytest
 from fencepost import Applied, FencepostError
 from tests.waiting import eventually_async
 
-from .support import Add, Embedded
+from .support import Add, counting
 
 THREE = ("n1", "n2", "n3")
 
@@ -24,7 +24,7 @@ async def test_each_id_is_applied_once_whoever_goes(tmp_path: Path, seed: int) -
     """The seed decides who goes when; what the operating system makes of it is its own affair."""
     chance = random.Random(seed)
     answers: dict[str, set[tuple[int, int]]] = {}
-    async with Embedded(tmp_path, *THREE, snapshot_entries=200, retained_entries=20) as cluster:
+    async with counting(tmp_path, 3, snapshot_entries=200, retained_entries=20) as cluster:
         await cluster.leader()
         stop = asyncio.Event()
 

@@ -19,7 +19,7 @@ import structlog
 
 from tests.waiting import eventually
 
-from .support import Add, Embedded, Mail, Post, mailing
+from .support import Add, Mail, Post, counting, mailing
 
 
 def of_the_process() -> dict[str, Any]:
@@ -48,7 +48,7 @@ def test_nothing_is_left_of_three_nodes_and_nothing_of_the_process_is_changed(tm
         entered = of_the_process()
         outboxes = [mailing(Post()) for _ in range(3)]
         making = iter([outbox for outbox, _ in outboxes])
-        async with Embedded(tmp_path, "n1", "n2", "n3", make=lambda: next(making)) as cluster:
+        async with counting(tmp_path, 3, outbox=lambda: next(making)) as cluster:
             leader, follower = await cluster.leader(), await cluster.follower()
             for name in (leader, follower):
                 await cluster.nodes[name].propose(Add("a", 1), id="x")

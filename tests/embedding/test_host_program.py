@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from fencepost import CommandInvalid, ConfigurationError, Node, Outbox, OutcomeUnknown, Retry
 
-from .support import Add, Counters, Embedded
+from .support import Add, Counters, counting
 
 
 def jobs(handler):
@@ -29,7 +29,7 @@ async def test_a_handler_uses_its_node_and_outbox_from_its_own_loop(tmp_path):
 
     asyncio.get_running_loop().set_debug(True)  # Raises on calls from the wrong thread.
     outbox, effect = jobs(handler)
-    cluster = Embedded(tmp_path)
+    cluster = counting(tmp_path)
     async with Node(cluster.settings_of("n1"), Counters(), outbox=outbox) as node:
         result = await (await outbox.submit(effect, 2)).result()
     assert result == [str(uuid.UUID(int=1)), 1, threading.get_ident()]
@@ -43,7 +43,7 @@ async def test_system_exit_in_a_task_of_a_handler_ends_only_its_command(tmp_path
         return await asyncio.create_task(leave()) if exits else "alive"
 
     outbox, effect = jobs(handler)
-    cluster = Embedded(tmp_path)
+    cluster = counting(tmp_path)
     async with Node(cluster.settings_of("n1"), outbox=outbox):
         with pytest.raises(OutcomeUnknown, match="SystemExit: 3"):
             await (await outbox.submit(effect, 1)).result()
@@ -65,7 +65,7 @@ async def test_a_leader_that_loses_its_quorum_cancels_its_async_handlers(tmp_pat
         effects[outbox] = effect
         return outbox
 
-    async with Embedded(tmp_path, "n1", "n2", make=make) as cluster:
+    async with counting(tmp_path, 2, outbox=make) as cluster:
         outbox = cluster.outboxes[await cluster.leader()]
         await outbox.submit(effects[outbox], 0)
         assert await asyncio.to_thread(entered.wait, 20)
@@ -74,7 +74,7 @@ async def test_a_leader_that_loses_its_quorum_cancels_its_async_handlers(tmp_pat
 
 
 async def test_an_oversized_proposal_leaves_its_neighbours_unharmed(tmp_path):
-    async with Embedded(tmp_path) as cluster:
+    async with counting(tmp_path) as cluster:
         proposals = [cluster.nodes["n1"].propose(Add(name, 1)) for name in ("a", "x" * (64 << 20), "a")]
         first, large, last = await asyncio.gather(*proposals, return_exceptions=True)
     assert isinstance(large, CommandInvalid)
@@ -82,7 +82,7 @@ async def test_an_oversized_proposal_leaves_its_neighbours_unharmed(tmp_path):
 
 
 async def test_a_reused_machine_is_reset_and_a_shared_one_refused(tmp_path):
-    cluster, machine = Embedded(tmp_path), Counters()
+    cluster, machine = counting(tmp_path), Counters()
     for total in (5, 10):
         async with Node(cluster.settings_of("n1"), machine) as node:
             assert (await node.propose(Add("a", 5))).result == total
@@ -95,7 +95,7 @@ async def test_a_reused_machine_is_reset_and_a_shared_one_refused(tmp_path):
     [{"snapshot": None}, {"restore": lambda *_: None}, {"snapshot": lambda _: [], "restore": lambda *_: None}],
 )
 async def test_a_reused_machine_that_cannot_be_reset_is_refused(tmp_path, stubs):
-    cluster, machine = Embedded(tmp_path), type("Unfinished", (Counters,), stubs)()
+    cluster, machine = counting(tmp_path), type("Unfinished", (Counters,), stubs)()
     async with Node(cluster.settings_of("n1"), machine) as node:
         await node.propose(Add("a", 5))
     with pytest.raises(ConfigurationError, match="cannot be reset"):
@@ -109,7 +109,7 @@ def test_async_apply_is_refused_and_a_missing_snapshot_is_a_warning(tmp_path):
     class NoSnapshot(Counters):
         snapshot = None
 
-    settings = Embedded(tmp_path).settings_of("n1")
+    settings = counting(tmp_path).settings_of("n1")
     with pytest.raises(ConfigurationError, match="apply is missing or async"):
         Node(settings, AsyncApply())
     with capture_logs() as logs:

@@ -32,13 +32,13 @@ from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.settings import configuration_of
 from tests.waiting import eventually_async
 
-from .support import Add, Counters, Embedded
+from .support import Add, Counters, counting
 
 THREE = ("n1", "n2", "n3")
 
 
 async def test_once_per_id_on_whatever_node_over_a_change_of_leader_a_restart_and_a_snapshot(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE, snapshot_entries=20, retained_entries=5) as cluster:
+    async with counting(tmp_path, 3, snapshot_entries=20, retained_entries=5) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         first = await cluster.nodes[leader].propose(Add("a", 5), id="x")
         assert (first.result, first.replayed) == (5, False)
@@ -60,7 +60,7 @@ async def test_once_per_id_on_whatever_node_over_a_change_of_leader_a_restart_an
         node, machine = cluster.nodes[leader], cluster.machines[leader]
         assert await node.read(lambda: machine.values) == {"a": 12, "b": 60}
         assert missed.index not in machine.applied
-        await cluster.hand_over(leader)
+        await cluster.transfer_leadership(leader)
         late = await node.propose(Add("a", 7), id="y")
         assert (late.result, late.index, late.replayed) == (12, missed.index, True)
 
@@ -100,7 +100,7 @@ class Json:
 
 
 async def test_codecs_and_the_lease_are_the_embedders_choice(tmp_path: Path) -> None:
-    settings = Embedded(tmp_path).settings_of("n1")
+    settings = counting(tmp_path).settings_of("n1")
     plain = Plain()
     async with Node(settings, plain, commands=Json(), results=Json(), lease_reads=True) as node:
         answer = await node.propose({"tuple": (1, 2)}, id="x")
@@ -115,9 +115,7 @@ async def test_codecs_and_the_lease_are_the_embedders_choice(tmp_path: Path) -> 
 
 
 async def test_what_is_forgotten_is_not_taken_for_new_where_the_id_tells(tmp_path: Path) -> None:
-    cluster = Embedded(tmp_path)
-    cluster.retention = Retention(ids=1, seconds=2**62)
-    async with cluster:
+    async with counting(tmp_path, retention=Retention(ids=1, seconds=2**62)) as cluster:
         node = cluster.nodes[await cluster.leader()]
         old = "0190a000-0000-7000-8000-000000000001"
         await node.propose(Add("a", 1), id=old)
@@ -128,7 +126,7 @@ async def test_what_is_forgotten_is_not_taken_for_new_where_the_id_tells(tmp_pat
 
 
 async def test_what_does_not_fit_is_never_sent(tmp_path: Path) -> None:
-    async with Embedded(tmp_path) as cluster:
+    async with counting(tmp_path) as cluster:
         node = cluster.nodes[await cluster.leader()]
         before = node.status.commit_index
         for wrong in ({"name": "a"}, Add("a", "one"), None):  # type: ignore[arg-type]
@@ -142,7 +140,7 @@ async def test_what_does_not_fit_is_never_sent(tmp_path: Path) -> None:
 
 
 async def test_reads(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
+    async with counting(tmp_path, 3) as cluster:
         assert await cluster.nodes["n1"].read(lambda: 7) == 7, "a read waits for the first election"
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(20):
@@ -184,7 +182,7 @@ async def test_reads(tmp_path: Path) -> None:
 
 
 async def test_entries_are_followed_from_the_disk_and_as_they_come(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
+    async with counting(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(3):
             await cluster.nodes[leader].propose(Add("a", number), id=f"id-{number}")
@@ -204,7 +202,7 @@ async def test_entries_are_followed_from_the_disk_and_as_they_come(tmp_path: Pat
 
 
 async def test_entries_that_were_given_up_are_not_passed_over(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, snapshot_entries=10, retained_entries=0, segment_bytes=1 << 16) as cluster:
+    async with counting(tmp_path, snapshot_entries=10, retained_entries=0, segment_bytes=1 << 16) as cluster:
         node = cluster.nodes[await cluster.leader()]
         for _ in range(3):
             await node.propose(Add("x" * 60_000, 1))
@@ -230,13 +228,13 @@ def knows_everything(node: Node[Add, int]) -> bool:
 
 
 async def test_a_new_leader_is_told_of_when_it_knows_everything(tmp_path: Path) -> None:
-    async with Embedded(tmp_path) as cluster:
+    async with counting(tmp_path) as cluster:
         assert (await cluster.nodes["n1"].led()).leads
         assert knows_everything(cluster.nodes["n1"])
 
 
 async def test_leadership_is_told_once_it_can_be_acted_on(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
+    async with counting(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         led = await cluster.nodes[leader].led()
         assert led.leads
@@ -252,7 +250,7 @@ async def test_leadership_is_told_once_it_can_be_acted_on(tmp_path: Path) -> Non
                 assert not leadership.leads or knows_everything(cluster.nodes[follower])
 
         following = asyncio.create_task(follow())
-        await cluster.hand_over(follower)
+        await cluster.transfer_leadership(follower)
 
         async def leads() -> Leadership | None:
             return next((each for each in heard if each.leads), None)
@@ -268,7 +266,7 @@ async def test_leadership_is_told_once_it_can_be_acted_on(tmp_path: Path) -> Non
 
 
 async def test_a_command_that_cannot_be_applied_stops_the_node_and_says_so_everywhere(tmp_path: Path) -> None:
-    cluster = Embedded(tmp_path)
+    cluster = counting(tmp_path)
     await cluster.start()
     node = cluster.nodes[await cluster.leader()]
     stopped = asyncio.create_task(node.stopped())
@@ -304,7 +302,7 @@ async def test_a_command_that_cannot_be_applied_stops_the_node_and_says_so_every
 
 
 async def test_whoever_is_cancelled_leaves_nothing_behind(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
+    async with counting(tmp_path, 3) as cluster:
         for name in (await cluster.leader(), await cluster.follower()):
             node = cluster.nodes[name]
             tasks = [asyncio.create_task(node.propose(Add("a", 1), id=f"{name}-{number}")) for number in range(20)]
@@ -327,7 +325,7 @@ async def test_whoever_is_cancelled_leaves_nothing_behind(tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("hand_over", [True, pytest.param(False, marks=pytest.mark.endure)])
 async def test_closing_in_the_middle_ends_everything_with_the_truth(tmp_path: Path, hand_over: bool) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
+    async with counting(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
         tasks = [asyncio.create_task(node.propose(Add("a", 1), id=f"{number}")) for number in range(200)]
@@ -354,7 +352,7 @@ async def test_closing_in_the_middle_ends_everything_with_the_truth(tmp_path: Pa
 
 
 async def test_what_stands_in_the_log_when_a_node_is_closed_is_unknown(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, *THREE) as cluster:
+    async with counting(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
         await node.propose(Add("a", 1))
@@ -376,7 +374,7 @@ async def test_what_stands_in_the_log_when_a_node_is_closed_is_unknown(tmp_path:
 
 
 async def test_a_body_that_raises_closes_the_node_and_keeps_its_error(tmp_path: Path) -> None:
-    cluster = Embedded(tmp_path)
+    cluster = counting(tmp_path)
     settings = cluster.settings_of("n1")
     with pytest.raises(ZeroDivisionError):
         async with Node(settings, Counters()):
@@ -387,7 +385,7 @@ async def test_a_body_that_raises_closes_the_node_and_keeps_its_error(tmp_path: 
 
 
 async def test_a_node_that_cannot_be_started_leaves_nothing_open(tmp_path: Path) -> None:
-    settings = Embedded(tmp_path).settings_of("n1")
+    settings = counting(tmp_path).settings_of("n1")
     host, _, port = settings.client.rpartition(":")
     with socket.create_server((host, int(port))), pytest.raises(ConfigurationError, match="cannot listen"):
         await Node(settings, Counters()).__aenter__()
@@ -396,7 +394,7 @@ async def test_a_node_that_cannot_be_started_leaves_nothing_open(tmp_path: Path)
 
 
 async def test_a_node_is_entered_once_and_needs_a_machine_for_proposals(tmp_path: Path) -> None:
-    cluster = Embedded(tmp_path)
+    cluster = counting(tmp_path)
     settings = cluster.settings_of("n1")
     node = Node(settings)
     with pytest.raises(ConfigurationError, match="not started"):
@@ -415,7 +413,7 @@ async def test_a_node_is_entered_once_and_needs_a_machine_for_proposals(tmp_path
 
 
 def test_what_an_outbox_remembers_is_as_in_a_file_unless_it_is_said(tmp_path: Path) -> None:
-    settings = Embedded(tmp_path).settings_of("n1")
+    settings = counting(tmp_path).settings_of("n1")
     outbox = configuration_of(settings).outbox
     assert outbox == OutboxConfiguration()
     assert (outbox.retention_ns, outbox.retention_count) == (30 * 86_400 * 1_000_000_000, 1_000_000)

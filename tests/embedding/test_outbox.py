@@ -34,7 +34,7 @@ from fencepost import (
 from fencepost.raft.outbox.codec import Command
 from tests.waiting import eventually_async
 
-from .support import Add, Counters, Embedded, Mail, Post, Sent, mailing
+from .support import Add, Counters, Mail, Post, Sent, counting, mailing
 
 
 class Row(TypedDict):
@@ -87,7 +87,7 @@ def everything(seen: list[Any]) -> tuple[Outbox, dict[str, Any]]:
 async def test_types_make_the_round_trip(tmp_path: Path) -> None:
     seen: list[Any] = []
     outbox, effects = everything(seen)
-    async with Embedded(tmp_path, make=lambda: outbox) as cluster:
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
         await cluster.leader()
         handle = await outbox.submit(effects["row"], Row(name="a", count=1), id="row-1", lane="l")
         assert handle.operation_id == "row-1"
@@ -181,8 +181,7 @@ async def test_once_over_nodes_and_leaders(tmp_path: Path) -> None:
         effects[str(id(outbox))] = send
         return outbox
 
-    names = ("n1", "n2", "n3")
-    async with Embedded(tmp_path, *names, make=make) as cluster:
+    async with counting(tmp_path, 3, outbox=make) as cluster:
 
         def sender(name: str) -> tuple[Outbox, Any]:
             return cluster.outboxes[name], effects[str(id(cluster.outboxes[name]))]
@@ -198,7 +197,7 @@ async def test_once_over_nodes_and_leaders(tmp_path: Path) -> None:
             return bool(post.calls)
 
         await eventually_async(begun, within_s=20, what="the first attempt")
-        await cluster.nodes.pop(leader).close(hand_over=False)
+        await cluster.stop(leader, hand_over=False)
         post.gate.set()
         sent = await waiting
         assert (sent.text, sent.attempt) == ("held 5", 2)
@@ -218,7 +217,7 @@ async def test_once_over_nodes_and_leaders(tmp_path: Path) -> None:
 async def test_failures_say_what_became_of_it(tmp_path: Path) -> None:
     post = Post()
     outbox, send = mailing(post)
-    async with Embedded(tmp_path, make=lambda: outbox) as cluster:
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
         await cluster.leader()
         with pytest.raises(CommandFailed, match="no such address"):
             await (await outbox.submit(send, Mail("nobody", 1))).result()
@@ -268,7 +267,7 @@ async def test_handlers_run_where_the_embedder_says(tmp_path: Path, elsewhere: a
     for number, (choice, thread) in enumerate(choices):
         post = Post()
         outbox, send = mailing(post, handlers_on=choice)
-        async with Embedded(tmp_path / str(number), make=partial(_given, outbox)) as cluster:
+        async with counting(tmp_path / str(number), outbox=partial(_given, outbox)) as cluster:
             await cluster.leader()
             assert (await (await outbox.submit(send, Mail("a", 1))).result()).text == "a 1"
             assert post.threads == {thread}
@@ -281,7 +280,7 @@ async def test_a_handler_that_blocks_holds_up_no_node(tmp_path: Path, elsewhere:
     for number, choice in enumerate(("own", elsewhere)):
         post = Post()
         outbox, send = mailing(post, handlers_on=choice)
-        async with Embedded(tmp_path / str(number), make=partial(_given, outbox)) as cluster:
+        async with counting(tmp_path / str(number), outbox=partial(_given, outbox)) as cluster:
             node = cluster.nodes[await cluster.leader()]
             term = node.status.term
             handle = await outbox.submit(send, Mail("held", 1))
@@ -309,7 +308,7 @@ async def test_resources_of_any_kind_are_attached(tmp_path: Path) -> None:
         effects={"credit": "INSERT INTO entries(account, cents) VALUES (:account, :cents)"},
     )
     credit = outbox.declare("credit", resource="ledger", payload=dict[str, Any], result=dict[str, int])
-    async with Embedded(tmp_path, make=lambda: outbox) as cluster:
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
         node = cluster.nodes[await cluster.leader()]
         handle = await outbox.submit(credit, {"account": "alice", "cents": 5})
         assert await handle.result() == {"rows": 1}
@@ -326,11 +325,12 @@ async def test_a_declared_retry_overrides_the_configuration_file_for_that_effect
         "def call(context, payload):\n    calls.append(context.effect)\n    raise Retryable('closed')\n"
     )
     monkeypatch.syspath_prepend(tmp_path)
-    cluster = Embedded(tmp_path / "cluster")
-    file = cluster.config_file(
+    config = (
         '[resources.bank]\nkind = "python"\nhandler = "closed_bank:call"\nguarantee = "keyed"\n'
         'max_attempts = 2\nbackoff = "1ms"\neffects = {pay = {}, refund = {}}\n'
     )
+    cluster = counting(tmp_path / "cluster", config=config)
+    file = cluster.config_file("n1")
     outbox = Outbox()
     pay = outbox.declare("pay", resource="bank", payload=int, retry=Retry(max_attempts=4, backoff_s=0.001))
     refund = outbox.declare("refund", resource="bank", payload=int)
@@ -342,11 +342,12 @@ async def test_a_declared_retry_overrides_the_configuration_file_for_that_effect
 
 
 async def test_resources_of_a_file_are_served_too(tmp_path: Path) -> None:
-    cluster = Embedded(tmp_path)
-    file = cluster.config_file(
+    config = (
         '[resources.ledger]\nkind = "sqlite"\npath = "l.db"\nschema = "CREATE TABLE IF NOT EXISTS e(c INTEGER)"\n'
         'effects.credit.sql = "INSERT INTO e(c) VALUES (:c)"\n'
     )
+    cluster = counting(tmp_path, config=config)
+    file = cluster.config_file("n1")
     post = Post()
     outbox, send = mailing(post)
     credit = outbox.declare("credit", resource="ledger", payload=dict[str, int])
@@ -406,7 +407,7 @@ async def test_a_claim_is_told_before_the_first_effect(tmp_path: Path) -> None:
     async def send(context: EffectContext, payload: int) -> None:
         told.append(("send", context.token, context.holder, context.cluster_id))
 
-    async with Embedded(tmp_path, make=lambda: outbox) as cluster:
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
         await cluster.leader()
         await (await outbox.submit(send, 1)).result()
     claimed, sent = told
@@ -420,12 +421,12 @@ async def test_an_outbox_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
     _, stranger = mailing(Post())
     with pytest.raises(FencepostError, match="no running node"):
         await outbox.submit(send, Mail("a", 1))
-    async with Embedded(tmp_path / "1", make=lambda: outbox) as cluster:
+    async with counting(tmp_path / "1", outbox=lambda: outbox) as cluster:
         await cluster.leader()
         with pytest.raises(ConfigurationError, match="another outbox"):
             await outbox.submit(stranger, Mail("a", 1))
         with pytest.raises(ConfigurationError, match="another node"):
-            await Embedded(tmp_path / "2", make=lambda: outbox).start()
+            await counting(tmp_path / "2", outbox=lambda: outbox).start()
         with pytest.raises(ConfigurationError, match="in use"):
             outbox.handlers("late", guarantee="keyed")
         assert await (await outbox.submit(send, Mail("a", 1))).result() == Sent("a 1", 1)
@@ -434,7 +435,7 @@ async def test_an_outbox_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
         # On its way when the node was closed: it ends, and says what is known of it.
         (end,) = await asyncio.gather(handle.committed(), return_exceptions=True)
         assert isinstance(end, Committed) or (isinstance(end, FencepostError) and end.outcome in ("unknown", "retry"))
-    async with Embedded(tmp_path / "1", make=lambda: outbox) as cluster:
+    async with counting(tmp_path / "1", outbox=lambda: outbox) as cluster:
         await cluster.leader()
         assert (await (await outbox.submit(send, Mail("a", 2), id="again")).result()).text == "a 2"
 

@@ -4,12 +4,12 @@ import re
 
 from fencepost import Client, Command, Wait
 from fencepost.runtime.http.metrics import scrape
-from tests.embedding.support import Embedded, Post, mailing
+from tests.embedding.support import Post, counting, mailing
 
 
 async def test_calls_to_a_resource_that_checks_no_token_are_counted(tmp_path):
     post = Post()
-    cluster = Embedded(tmp_path, make=lambda: mailing(post)[0])
+    cluster = counting(tmp_path, outbox=lambda: mailing(post)[0])
     async with cluster, Client([cluster.settings_of("n1").client]) as client:
         await client.submit(Command("a", "mail", "send", "", {"to": "slow", "cents": 1}), wait=Wait.DONE)
         text = scrape(cluster.nodes["n1"]._begun.composed)[0].decode()

@@ -1,0 +1,1 @@
+"""Test tools for programs that embed a node. ``fencepost.testing`` exports them."""
