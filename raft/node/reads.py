@@ -9,24 +9,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import Any, TypeVar
 
+from ..api.method import Consistency as Consistency
 from ..core.errors import CommandInvalid, NotLeader
 from .admin.calls import not_leader
 from .loop import RaftLoop
 from .runner import Completion
 
 T = TypeVar("T")
-
-
-class Consistency(StrEnum):
-    LINEARIZABLE = "linearizable"
-    """Confirmed by a quorum after the read arrived."""
-    LEASE = "lease"
-    """From the leader's lease where the node's options allow it, else as LINEARIZABLE."""
-    STALE = "stale"
-    """The local state, unconfirmed."""
 
 
 def consistency_of(text: Any, default: Consistency) -> Consistency:

@@ -49,7 +49,7 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 # Directions inside the package. A module may always import from its own room.
 ROOMS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
-    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal"),
+    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
@@ -63,12 +63,15 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.logs": frozenset(),
     "raft.outbox": frozenset({"raft.core"}),
     "raft.coordination": frozenset({"raft.core"}),
+    "raft.api": frozenset({"raft.coordination", "raft.outbox", "raft.core", "raft.principal"}),
     "raft.node": frozenset(
-        {"raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.principal"}
+        {"raft.api", "raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.principal"}
     ),
-    "raft.effects": frozenset({"raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.handlers"}),
+    "raft.effects": frozenset({"raft.api", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.handlers"}),
     "storage": frozenset({"raft.core", "raft.ports"}),
-    "transport": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.outbox", "raft.principal"}),
+    "transport": frozenset(
+        {"raft.api", "raft.coordination", "raft.core", "raft.ports", "raft.outbox", "raft.principal"}
+    ),
     "resources": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.handlers"}),
     "runtime": frozenset(ROOMS) - {"cli", "jepsen"},
     "jepsen": frozenset(ROOMS) - {"cli"},

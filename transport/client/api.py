@@ -9,6 +9,7 @@ from typing import Any
 from uuid import UUID
 
 from ...raft import values
+from ...raft.api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
 from ...raft.core.errors import CommandInvalid, ConfigurationError, FencepostError
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ...raft.ports import Answer, Clock, Randomness, Wait
@@ -208,6 +209,28 @@ class Client:
         body: dict[str, Any] = await call.to_leader()
         return body
 
+    async def ask(
+        self, request: Request[R], *, endpoint: str | None = None, leader: bool = True, timeout_s: float | None = None
+    ) -> R:
+        """Send a request of ``fencepost.raft.api`` and return its typed reply: from ``endpoint`` if given, from the
+        leader, or with ``leader=False`` from the first node that answers. Raises what :meth:`call` does."""
+        limit_s, rule = self._timeout_s if timeout_s is None else timeout_s, request.rule()
+        parameters = to_wire(request)
+        if isinstance(request, Timed) and not request.timeout_s:
+            # The node gives up a little earlier, so that its reason for a timeout arrives here.
+            parameters["timeout_s"] = min(0.9 * limit_s, TIMEOUT_MAX_S)
+        call = Call(self._engines.current(), rule.name, parameters, limit_s, rule.idempotent, rule.writes)
+        return request.parse_reply(await call.send(endpoint, leader))
+
+    async def ask_all(
+        self, request: Request[R], *, timeout_s: float | None = None, discover: bool = False
+    ) -> dict[str, R | FencepostError]:
+        """As :meth:`call_all`, with a typed request and typed replies."""
+        bodies = await self.call_all(request.method.name, to_wire(request), timeout_s=timeout_s, discover=discover)
+        return {
+            at: body if isinstance(body, FencepostError) else request.parse_reply(body) for at, body in bodies.items()
+        }
+
     async def call(
         self,
         method: str,
@@ -226,9 +249,7 @@ class Client:
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         call = Call(self._engines.current(), method, parameters, limit_s, idempotent, writes=not idempotent)
-        if endpoint is not None:
-            return await call.to_one(endpoint)
-        return await (call.to_leader() if leader else call.to_any())
+        return await call.send(endpoint, leader)
 
     async def call_all(
         self, method: str, parameters: dict[str, Any], *, timeout_s: float | None = None, discover: bool = False

@@ -32,6 +32,11 @@ class Call:
     """Whether an unanswered attempt makes the outcome unknown."""
     _unanswered: bool = False
 
+    async def send(self, endpoint: str | None, leader: bool) -> Any:
+        if endpoint is not None:
+            return await self.to_one(endpoint)
+        return await (self.to_leader() if leader else self.to_any())
+
     async def to_one(self, address: str) -> Any:
         endpoint = self.engine.endpoints.at(address)
         if endpoint is None:

@@ -95,6 +95,8 @@ class SyncClient:
     redrive = _blocking(Client.redrive)
     resolve = _blocking(Client.resolve)
     discard = _blocking(Client.discard)
+    ask = _blocking(Client.ask)
+    ask_all = _blocking(Client.ask_all)
     call = _blocking(Client.call)
     call_all = _blocking(Client.call_all)
 

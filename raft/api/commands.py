@@ -1,0 +1,151 @@
+"""Reading commands, and an operator's decisions about them."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+from msgspec import UNSET, Struct, UnsetType, field
+
+from ..outbox.operation import OperationState
+from ..principal import READ
+from .method import Consistency, Int64, Query, QueryReply, Read, Timed, Token, change, method
+
+LIST_LIMIT_MAX = 1000
+
+
+class CommandSummary(Struct, kw_only=True):
+    """A command's state. `result` is its decoded JSON, or else its text. `place` is its position in its lane."""
+
+    id: str
+    resource: str
+    effect: str
+    lane: str | None
+    state: OperationState
+    index: Int64
+    term: Int64
+    place: Int64 | UnsetType = UNSET
+    attempt: int
+    failures: int
+    token: Token | None
+    submitted_ns: Int64
+    finished_ns: Int64 | None
+    result: Any
+    error: str | None
+
+
+class Transition(Struct):
+    """One step of a command's history, and the log entry that caused it."""
+
+    index: Int64
+    time_ns: Int64
+    state: str
+    attempt: int
+    token: Token | None
+    note: str
+
+
+class CommandDetail(CommandSummary, kw_only=True):
+    """A command with its payload, as text, and its history."""
+
+    payload: str
+    not_before_ns: Int64 | None
+    deadline_ns: Int64 | None
+    next_try_ns: Int64 | None
+    cancel_asked_ns: Int64 | None = None
+    may_have_been_applied: bool
+    waiting_reason: str
+    history: list[Transition]
+    read: Read | UnsetType = UNSET
+
+
+@method("command.get", READ, Consistency.LINEARIZABLE)
+class GetCommand(Query[CommandDetail]):
+    """Show a command with its history. The right to submit to its resource is enough."""
+
+    id: str
+
+
+class CommandPage(QueryReply):
+    """A page may be short or empty. The list continues after the index `next_after`, unless that is 0."""
+
+    commands: list[CommandSummary]
+    next_after: int
+
+
+@method("command.list", READ, Consistency.LINEARIZABLE)
+class ListCommands(Query[CommandPage], kw_only=True):
+    """List commands. `search` is a part of the id and `error` a part of the error, in any letter case. The command
+    was submitted from `since_ns` on and before `until_ns`."""
+
+    state: OperationState | None = None
+    states: tuple[OperationState, ...] = ()
+    resource: str = ""
+    effect: str = ""
+    lane: str | None = None
+    search: str = ""
+    error: str = ""
+    since_ns: int = 0
+    until_ns: int | None = None
+    order: Literal["oldest", "newest"] = "oldest"
+    limit: int = 100
+    after_index: int = 0
+
+    @property
+    def wanted_states(self) -> tuple[OperationState, ...]:
+        return (self.state,) if self.state else self.states
+
+    def admits(self, submitted_ns: int, error: str) -> bool:
+        """Whether a command passes the filters by time and error."""
+        in_time = self.since_ns <= submitted_ns and (self.until_ns is None or submitted_ns < self.until_ns)
+        return in_time and self.error.casefold() in error.casefold()
+
+    def matches(self, row: CommandSummary) -> bool:
+        """Clients check each row, because older nodes ignore the filters that they do not know."""
+        return (
+            row.state in (self.wanted_states or (row.state,))
+            and self.effect in ("", row.effect)
+            and self.search in row.id
+            and self.admits(row.submitted_ns, row.error or "")
+        )
+
+
+class Decision(Struct, omit_defaults=True):
+    """`definite` is false if a cancellation was only requested, because an attempt may be running."""
+
+    id: str
+    did: str
+    definite: bool
+    state: OperationState
+    attempt: int
+    error: str | None
+    entry_index: Int64 | None = None
+
+
+class CommandRequest(Timed[Decision]):
+    id: str
+    note: str = ""
+
+
+@change("command.cancel", idempotent=True)
+class CancelCommand(CommandRequest):
+    """Cancel a command that has not finished."""
+
+
+@change("command.redrive", idempotent=False)
+class RedriveCommand(CommandRequest):
+    """Retry a dead letter. `not_applied` asserts that no attempt took effect."""
+
+    not_applied: bool = False
+
+
+@change("command.discard", idempotent=False)
+class DiscardCommand(CommandRequest):
+    """Discard a dead letter permanently."""
+
+
+@change("command.resolve", idempotent=False)
+class ResolveCommand(CommandRequest, kw_only=True):
+    """Record a command in doubt as `done` or `failed`. It needs a note. `result` is JSON, as text or bytes."""
+
+    finding: str = field(name="as")
+    result: Any = b""

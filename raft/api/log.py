@@ -1,0 +1,71 @@
+"""The log, and backups of the state."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from ..core.entry import Entry
+from ..principal import OPERATE, READ
+from .method import Empty, Request, method
+
+PAGE_ENTRIES = 1000
+
+Count = Annotated[int, Meta(ge=0)]
+
+
+class LogPage(Struct):
+    entries: list[Entry]
+    first_index: int
+    commit_index: int
+
+
+@method("log.entries", READ)
+class GetEntries(Request[LogPage]):
+    """Read committed entries after an index, or the `last` so many. Compacted entries are skipped."""
+
+    after_index: Count = 0
+    last: Count | None = None
+    limit: Count = PAGE_ENTRIES
+
+
+class Capture(Struct):
+    """A session for downloading the state at `last_index`, and the label of that snapshot."""
+
+    node_id: str
+    cluster_id: str
+    incarnation: int
+    version: str
+    session: str
+    last_index: int
+    last_term: int
+    last_time_ns: int
+    configuration: bytes
+    configuration_index: int
+
+
+@method("snapshot.begin", OPERATE, audited=True)
+class BeginSnapshot(Request[Capture]):
+    """Capture the state, with every acknowledged command."""
+
+
+class Part(Struct):
+    sequence: int
+    data: bytes
+    last: bool
+
+
+@method("snapshot.next", OPERATE)
+class NextPart(Request[Part]):
+    """Fetch the next part of a capture, counted from 0, or the latest one again."""
+
+    session: str
+    sequence: int
+
+
+@method("snapshot.end", OPERATE)
+class EndSnapshot(Request[Empty]):
+    """Drop a capture."""
+
+    session: str

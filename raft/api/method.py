@@ -1,0 +1,157 @@
+"""How a method is defined. Router, gate, clients, HTTP and the reference pages all read these definitions.
+
+A method is a :class:`Request` subclass, which names its reply type, under :func:`method` or :func:`change`. Both
+travel as maps and unknown keys are ignored, so a field that is added later needs a default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from typing import Annotated, Any, ClassVar, Generic, NamedTuple, Self, TypeVar, get_args
+
+import msgspec
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from ..core.errors import CommandInvalid, FrameInvalid
+from ..principal import OPERATE
+from ..values import ExactNumber
+
+R = TypeVar("R")
+_Class = TypeVar("_Class", bound="type[Request[Any]]")
+_Handler = TypeVar("_Handler", bound=Callable[..., Any])
+
+TIMEOUT_S = 30.0
+TIMEOUT_MAX_S = 3600.0
+
+Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
+
+Reply = Callable[[R | None, BaseException | None], None]
+"""How a handler answers: with the reply or with an error, now or later, on the node's loop."""
+
+
+class Consistency(StrEnum):
+    """How recent the state that a read sees must be."""
+
+    LINEARIZABLE = "linearizable"
+    """Confirmed by a quorum after the read arrived."""
+    LEASE = "lease"
+    """From the leader's lease where the node's options allow it, else as LINEARIZABLE."""
+    STALE = "stale"
+    """The local state, unconfirmed."""
+
+
+class Method(NamedTuple):
+    name: str
+    right: str
+    consistency: Consistency | None = None
+    """The default of a :class:`Query`. Other methods have none."""
+    audited: bool = False
+    writes: bool = False
+    """Whether an attempt that is not answered leaves the outcome unknown."""
+    idempotent: bool = True
+    """Whether a client may send it again after such an attempt."""
+    while_cut_off: bool = False
+    """Served even by a node that may have missed a revocation, so that an outage can be diagnosed."""
+
+
+class Request(Struct, Generic[R], omit_defaults=True):
+    """The parameters of a method that replies with ``R``."""
+
+    method: ClassVar[Method]
+    reply_type: ClassVar[Any]
+
+    @classmethod
+    def parse(cls, parameters: dict[str, Any]) -> Self:
+        """Raises :class:`CommandInvalid`. Older clients send null for a parameter that they do not set."""
+        try:
+            return msgspec.convert({k: v for k, v in parameters.items() if v is not None}, cls, strict=False)
+        except msgspec.ValidationError as error:
+            raise CommandInvalid(f"parameters of {cls.method.name}: {error}") from error
+
+    def parse_reply(self, body: Any) -> R:
+        try:
+            reply: R = msgspec.convert(body, self.reply_type)
+        except msgspec.ValidationError as error:
+            raise FrameInvalid(f"cannot read the reply to {self.method.name}: {error}") from error
+        return reply
+
+    def rule(self) -> Method:
+        """The definition that applies to this request. It differs from ``method`` if a parameter makes it a read."""
+        return self.method
+
+    def scopes(self) -> Sequence[str] | None:
+        """The scopes that it names, if the right to all of them is enough."""
+        return None
+
+
+class Query(Request[R], kw_only=True):
+    """A read of one node's state. The router waits for ``consistency``, and the handler returns the reply."""
+
+    consistency: Consistency | None = None
+
+
+class Timed(Request[R], kw_only=True):
+    """A request for which the node waits at most ``timeout_s``. 0 stands for the default."""
+
+    timeout_s: Annotated[float, Meta(ge=0, le=TIMEOUT_MAX_S)] = 0
+
+    @property
+    def limit_s(self) -> float:
+        return self.timeout_s or TIMEOUT_S
+
+
+class Read(Struct):
+    """How a query was served. ``age_s`` is null if the node has never heard from a leader."""
+
+    consistency: Consistency
+    applied_index: Int64
+    age_s: float | None
+
+
+class QueryReply(Struct, kw_only=True):
+    read: Read | UnsetType = UNSET
+
+
+class Empty(Struct):
+    pass
+
+
+class Token(Struct):
+    """A fencing token, as decimal strings."""
+
+    incarnation: str
+    term: str
+
+
+def method(name: str, right: str, consistency: Consistency | None = None, **flags: bool) -> Callable[[_Class], _Class]:
+    """Define a method. The arguments are the fields of :class:`Method`."""
+
+    def define(request: Any) -> Any:
+        if issubclass(request, Query) == (consistency is None):
+            raise TypeError(f"{name}: a Query needs a default consistency, and nothing else has one")
+        request.method = Method(name, right, consistency, **flags)
+        (request.reply_type,) = get_args(request.__orig_bases__[0])
+        return request
+
+    return define
+
+
+def change(name: str, *, idempotent: bool) -> Callable[[_Class], _Class]:
+    """Define a method with which an operator changes something."""
+    return method(name, OPERATE, audited=True, writes=True, idempotent=idempotent)
+
+
+def serves(request: type[Request[Any]]) -> Callable[[_Handler], _Handler]:
+    """Mark a handler for the router: ``(query) -> reply`` for a :class:`Query`, otherwise ``(request, Reply)``."""
+
+    def mark(handler: Any) -> Any:
+        handler.serves = request
+        return handler
+
+    return mark
+
+
+def to_wire(value: Any) -> Any:
+    """A request or reply, or a part of one, as the dicts and lists that are sent."""
+    return msgspec.to_builtins(value, builtin_types=(bytes, ExactNumber))

@@ -1,0 +1,92 @@
+"""Resources and their fences."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from ..principal import READ
+from .method import Method, Request, Token, change, method
+
+
+class Fence(Struct):
+    """The highest token that a resource has stored, or the `error` that kept it from saying so."""
+
+    kind: str
+    guarantee: str
+    activation: str
+    token: Token | None
+    holder: str
+    leader_token: Token | None
+    error: str
+
+
+class Fences(Struct):
+    resources: dict[str, Fence]
+
+
+@method("resource.fences", READ)
+class GetFences(Request[Fences]):
+    """Ask each resource for its fence."""
+
+
+class Claimed(Struct):
+    resource: str
+    token: Token
+
+
+@change("resource.claim", idempotent=True)
+class ClaimResource(Request[Claimed]):
+    """Claim a resource's fence again, for example after it was restored."""
+
+    name: str
+
+
+class Mode(Struct):
+    """A fence's mode and counters, as in ``ports.ModeReport``."""
+
+    mode: str
+    since_ns: int | None
+    observed_ns: int | None
+    unfenced: int
+    would_reject: int
+    last_unfenced_ns: int | None
+    guarded: list[str]
+    unguarded: list[str]
+
+
+class ResourceMode(Mode):
+    resource: str
+    now_ns: int
+
+
+@change("resource.mode", idempotent=True)
+class SetMode(Request[ResourceMode]):
+    """Set a fence's mode to `observe` or `enforce`. Without `mode` it only reads, and needs the right `read`."""
+
+    resource: str
+    mode: str = ""
+    quiet_ns: int = 0
+
+    def rule(self) -> Method:
+        return self.method if self.mode else Method(self.method.name, READ)
+
+
+class Release(Struct):
+    """`owner` is the other cluster that owned the resource, if any."""
+
+    resource: str
+    owner: str | None
+    token: Token | None
+    holder: str | None
+    released: bool
+
+
+@change("resource.release", idempotent=True)
+class ReleaseResource(Request[Release]):
+    """Take a resource over from the cluster `owner`. Without `owner` it only reads, and needs the right `read`."""
+
+    resource: str
+    owner: str = ""
+
+    def rule(self) -> Method:
+        return self.method if self.owner else Method(self.method.name, READ)

@@ -1,0 +1,86 @@
+"""Scopes, as operators and observers see them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from ..principal import READ
+from .method import Consistency, Int64, Query, QueryReply, Read, Timed, change, method
+
+PAGE = 100
+PageSize = Annotated[int, Meta(ge=1, le=1000)]
+
+
+class Scope(Struct):
+    """`state` is free, held or resigning."""
+
+    scope: str
+    state: str
+    holder: str | None
+    token: str | None
+    ttl_s: float | None
+    since_ns: Int64 | None
+    expires_in_s: float | None
+    waiters: int
+    checkpoint_bytes: int
+
+
+class ScopeDetail(Scope):
+    queue: list[str]
+    read: Read | UnsetType = UNSET
+
+
+class ScopePage(QueryReply):
+    """The list continues after the scope `next`, unless that is null."""
+
+    scopes: list[Scope]
+    next: str | None
+    held: int
+    waiters: int
+
+
+@method("scope.list", READ, Consistency.LINEARIZABLE)
+class ListScopes(Query[ScopePage]):
+    """List scopes by name."""
+
+    prefix: str = ""
+    after: str = ""
+    limit: PageSize = PAGE
+
+
+@method("scope.get", READ, Consistency.LINEARIZABLE)
+class GetScope(Query[ScopeDetail]):
+    """Show a scope and its queue. The right to that scope is enough."""
+
+    scope: str
+
+    def scopes(self) -> Sequence[str]:
+        return [self.scope]
+
+
+@method("scope.watch", READ)
+class WatchScope(Timed[Scope]):
+    """Reply once the scope's token differs from `token`, or at the timeout. The right to that scope is enough."""
+
+    scope: str
+    token: str = ""
+
+    def scopes(self) -> Sequence[str]:
+        return [self.scope]
+
+
+class Resigned(Struct):
+    scope: str
+    holder: str
+    token: str
+
+
+@change("scope.resign", idempotent=False)
+class ResignScope(Timed[Resigned]):
+    """Stop renewing the holder's lease. With `token`, only that grant resigns."""
+
+    scope: str
+    token: str = ""

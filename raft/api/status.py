@@ -1,0 +1,202 @@
+"""A node's status. Fields with a default are not sent by every version."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import UNSET, Struct, UnsetType, field
+
+from ..principal import READ
+from .cluster import Election
+from .method import Consistency, Query, QueryReply, Token, method
+from .resources import Mode
+
+
+class SnapshotProgress(Struct):
+    last_index: int
+    size_bytes: int
+    received_bytes: int
+
+
+class Peer(Struct):
+    """The link to another node. Only a leader reports the last three fields."""
+
+    connected: bool
+    client_address: str
+    dropped: int
+    queued_bytes: int
+    last_error: str
+    match_index: int | UnsetType = UNSET
+    replicating: bool | UnsetType = UNSET
+    snapshot: SnapshotProgress | UnsetType | None = UNSET
+
+
+class BlockedLane(Struct):
+    """A lane, the command at its head, and the number of commands behind that."""
+
+    lane: str
+    reason: str
+    id: str
+    effect: str
+    attempt: int
+    error: str
+    waiting: int
+
+
+class BlockedLanes(Struct):
+    count: int
+    lanes: list[BlockedLane]
+
+
+class ResourceStatus(Struct, kw_only=True):
+    kind: str
+    guarantee: str
+    guarantee_reason: str
+    effects: list[str] | UnsetType = UNSET
+    activation: str
+    required: bool
+    token: Token | None
+    pending: int
+    in_flight: int
+    blocked_lanes: BlockedLanes | UnsetType = UNSET
+    dead: int
+    in_doubt: int
+    stale_refusals: int
+    fence_mode: Mode | None
+    last_error: str
+
+
+class RefusedRow(Struct):
+    id: int
+    operation_id: str
+    resource: str
+    lane: str
+    error: str
+
+
+class SourceStatus(Struct):
+    kind: str
+    state: str
+    backlog: int | None
+    oldest_s: float | None
+    refused: int | None
+    refused_rows: list[RefusedRow]
+    relayed: int
+    last_error: str
+
+
+class Tls(Struct, omit_defaults=True):
+    """Without TLS, no field is sent."""
+
+    serial: str = ""
+    expires_s: int = 0
+    authorities: Sequence[str] = ()
+    authority_expires_s: int = 0
+    plain_connections: int | None = None
+    warnings: Sequence[str] = ()
+
+
+class Disk(Struct):
+    free_bytes: int
+    low: bool
+    reserve_held: bool
+    syncs: int
+    written_bytes: int
+    segments: int
+
+
+class Clocks(Struct):
+    """Each member's clock minus the majority's, the members beyond the limit, and the lead of cluster time."""
+
+    skew_s: dict[str, float]
+    skewed: list[str]
+    ahead_s: float
+
+
+class Outbox(Struct):
+    """How many commands are remembered, and for how long."""
+
+    operations: int
+    forgotten: int
+    retention_ns: int
+    retention_count: int
+    done_watermark: int
+    forgotten_ids_ns: int
+    cluster_time_ns: int
+
+
+class StateDigest(Struct):
+    """The latest point at which this node compared its state with the others'."""
+
+    index: int
+    digests: dict[str, str]
+    agreed_index: int
+    differences: int
+
+
+class LastLeader(Struct):
+    node: str
+    heard_s_ago: float
+
+
+class RetentionWanted(Struct):
+    window_ns: int
+    ended_max: int
+
+
+class Timing(Struct):
+    heartbeat_ns: int
+    election_timeout_ns: int
+
+
+class Status(QueryReply, kw_only=True):
+    """One node's view. `leader` is empty if it knows none, and `confirmed` means that it holds the leader's lease.
+    `undefined` counts the commands that wait for a resource that this node lacks."""
+
+    node_id: str
+    cluster_id: str
+    incarnation: int
+    version: str
+    supported_level: int = 1
+    boot: int
+    definitions_digest: str
+    retention_wanted: RetentionWanted
+    timing: Timing
+    role: str
+    term: int
+    leader: str
+    last_leader: LastLeader | None
+    leader_client_address: str
+    confirmed: bool
+    commit_index: int
+    last_index: int
+    applied_index: int
+    feature_level: int = 1
+    writes: int
+    voters: list[str]
+    outgoing: list[str]
+    learners: list[str]
+    joint: bool
+    transfer_to: str
+    first_index: int
+    snapshot_index: int
+    peers: dict[str, Peer]
+    tls: Tls = field(default_factory=Tls)
+    disk: Disk
+    clock: Clocks | None = None
+    resources: dict[str, ResourceStatus]
+    sources: dict[str, SourceStatus] = field(default_factory=dict)
+    undefined: dict[str, int]
+    last_election: Election | None
+    longest_loop_lag_ms: float
+    state_digest: StateDigest | None
+    outbox: Outbox
+    uptime_s: float
+    pid: int
+
+
+@method("status", READ, Consistency.STALE, while_cut_off=True)
+class GetStatus(Query[Status]):
+    """Show one node's status. With `probe`, a caller without the right gets just enough to find the leader."""
+
+    probe: bool = False
