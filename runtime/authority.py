@@ -11,7 +11,7 @@ import re
 import secrets
 import tempfile
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -184,11 +184,15 @@ def _describe(certificate: x509.Certificate) -> dict[str, Any]:
 
 def replace_files(files: dict[Path, str]) -> None:
     """Write all files, then rename each into place. Owner and mode are kept, so that a node can still read them."""
-    folder = next(iter(files)).parent
+    targets = {Path(os.path.realpath(path)): text for path, text in files.items()}  # Symbolic links stay.
     try:
-        with tempfile.TemporaryDirectory(dir=folder) as scratch:
-            for path, text in files.items():
-                with open(Path(scratch, path.name), "w", encoding="ascii") as file:
+        with ExitStack() as stack:
+            written = {}
+            for path, text in targets.items():
+                if path.exists() and not path.is_file():
+                    raise ConfigurationError(f"{path} is not a regular file; nothing was written")
+                written[path] = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=path.parent)), path.name)
+                with open(written[path], "x", encoding="ascii") as file:
                     os.fchmod(file.fileno(), 0o600)
                     with suppress(FileNotFoundError, PermissionError):
                         before = path.stat()
@@ -196,7 +200,7 @@ def replace_files(files: dict[Path, str]) -> None:
                         os.fchown(file.fileno(), before.st_uid, before.st_gid)
                     print(text, end="", file=file, flush=True)
                     fsync(file.fileno())
-            for path in files:
-                os.replace(Path(scratch, path.name), path)
+            for path, temporary in written.items():
+                os.replace(temporary, path)
     except OSError as error:
-        raise ConfigurationError(f"cannot write to {folder}: {error.strerror}") from error
+        raise ConfigurationError(f"cannot write to {path.parent}: {error.strerror}") from error

@@ -25,6 +25,7 @@
 ``reader``          reading a directory without locking it
 ``checking``        verifying a whole directory
 ``backup_files``    the format of a backup file
+``backup_paths``    saving and opening backups at files, links and pipes
 ``restoring``       a new data directory from such a file
 ``forcing``         forced recovery of one node, in a new incarnation
 ==================  =========================================================================

@@ -8,16 +8,22 @@ zeros to a multiple of 512 bytes::
 The body is a msgpack map (:class:`BackupLabel`). Size and checksum of the contents are known only behind
 the last of them, so the header is written last; until then its place holds zeros, which are invalid.
 The file gets its name when all of it is synced, so what has the name is whole.
+
+A pipe cannot be rewound, so a backup that is written to one has version 2. Its header comes first, with size and
+checksum 0, and a trailer after the contents has their real values::
+
+    magic "fenceend" | size u64 | CRC-32C u32
 """
 
 from __future__ import annotations
 
 import contextlib
+import io
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from struct import Struct
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import google_crc32c
 import msgpack
@@ -30,6 +36,7 @@ from ..raft.core.errors import (
     SnapshotDamaged,
     SnapshotExists,
     SnapshotForeign,
+    StorageError,
     StorageFormatUnknown,
     UnknownEntry,
 )
@@ -40,12 +47,15 @@ from .statefiles import TEMPORARY, create_anew
 
 MAGIC = b"fencebak"
 VERSION = 1
+STREAM_VERSION = 2
 READ_BYTES = 1 << 20
 HEADER_BYTES_MAX = 1 << 24
 """A longer header is treated as damage and is not read into memory."""
 
 _START = Struct(">8sHII")
 _CHECK = Struct(">I")
+_TRAILER = Struct(">8sQI")
+_TRAILER_MAGIC = b"fenceend"
 _LARGEST = (1 << 64) - 1
 """The number with the longest encoding."""
 
@@ -70,6 +80,7 @@ class BackupFile(NamedTuple):
     label: BackupLabel
     contents_at: int
     """Where the contents begin, bytes."""
+    trailer_bytes: int = 0
 
 
 # -- header -----------------------------------------------------------------------------------------
@@ -98,14 +109,13 @@ def _body(label: BackupLabel) -> bytes:
 
 def _header_bytes(label: BackupLabel) -> int:
     """The header's length, with room for any size and checksum."""
-    largest = label._replace(snapshot=label.snapshot._replace(size_bytes=_LARGEST, checksum=_LARGEST))
-    needed = _START.size + len(_body(largest)) + _CHECK.size
+    needed = _START.size + len(_body(_sized(label, _LARGEST, _LARGEST))) + _CHECK.size
     return needed + -needed % SECTOR_BYTES
 
 
-def encode_backup_header(label: BackupLabel) -> bytes:
+def encode_backup_header(label: BackupLabel, version: int = VERSION) -> bytes:
     body, length = _body(label), _header_bytes(label)
-    start = (_START.pack(MAGIC, VERSION, length, len(body)) + body).ljust(length - _CHECK.size, b"\0")
+    start = (_START.pack(MAGIC, version, length, len(body)) + body).ljust(length - _CHECK.size, b"\0")
     return start + _CHECK.pack(google_crc32c.value(start))
 
 
@@ -122,9 +132,9 @@ def read_backup(disk: Disk, path: Path) -> BackupFile:
         )
     # Check the version first, because a newer format may lay out the rest differently.
     version = int.from_bytes(data[8:10], "big")
-    if version > VERSION:
+    if version > STREAM_VERSION:
         raise StorageFormatUnknown(
-            f"{path}: it has format {version} and this program reads up to {VERSION}; nothing was changed",
+            f"{path}: it has format {version} and this program reads up to {STREAM_VERSION}; nothing was changed",
             next_step="use the version of fencepost that saved it, or a newer one",
         )
     if len(data) < SECTOR_BYTES or version == 0:
@@ -137,7 +147,21 @@ def read_backup(disk: Disk, path: Path) -> BackupFile:
     (check,) = _CHECK.unpack_from(data.ljust(length, b"\0"), length - _CHECK.size)
     if len(data) != length or google_crc32c.value(data[: -_CHECK.size]) != check:
         raise damaged(path, "the checksum of its header is wrong")
-    return BackupFile(path, _label(path, data[_START.size : _START.size + body_length]), length)
+    file = BackupFile(path, _label(path, data[_START.size : _START.size + body_length]), length)
+    return _with_trailer(disk, file) if version == STREAM_VERSION else file
+
+
+def _with_trailer(disk: Disk, file: BackupFile) -> BackupFile:
+    with disk_errors("reading", file.path):
+        end = disk.size(file.path) - _TRAILER.size
+    magic, size_bytes, checksum = _TRAILER.unpack(_read(disk, file.path, end, _TRAILER.size).ljust(_TRAILER.size))
+    if magic != _TRAILER_MAGIC or file.contents_at + size_bytes != end:
+        raise damaged(file.path, "it is incomplete, or has extra bytes")
+    return file._replace(label=_sized(file.label, size_bytes, checksum), trailer_bytes=_TRAILER.size)
+
+
+def _sized(label: BackupLabel, size_bytes: int, checksum: int) -> BackupLabel:
+    return label._replace(snapshot=label.snapshot._replace(size_bytes=size_bytes, checksum=checksum))
 
 
 def _label(path: Path, body: bytes) -> BackupLabel:
@@ -183,7 +207,7 @@ def backup_contents(disk: Disk, file: BackupFile) -> Iterator[bytes]:
         held = data
     if check != snapshot.checksum:
         raise damaged(file.path, "the checksum of its contents is wrong")
-    if _read(disk, file.path, file.contents_at + snapshot.size_bytes, 1):
+    if _read(disk, file.path, file.contents_at + snapshot.size_bytes + file.trailer_bytes, 1):
         raise damaged(file.path, f"it is longer than its {snapshot.size_bytes} bytes of contents")
     if held is not None:
         yield held
@@ -195,6 +219,7 @@ def verified_backup(disk: Disk, file: BackupFile) -> Contents:
         pass
 
     def read(start: int, offset: int, length: int) -> bytes:
+        length = max(0, min(length, file.label.snapshot.size_bytes - start - offset))
         return _read(disk, file.path, file.contents_at + start + offset, length)
 
     end = catalog_bytes(read(0, 0, CATALOG_HEAD_BYTES))
@@ -253,8 +278,7 @@ class BackupDraft:
 
     def publish(self) -> BackupFile:
         """Write the header, sync, rename, then sync the directory. Crash safety depends on this order."""
-        snapshot = self._label.snapshot._replace(size_bytes=self._size_bytes, checksum=self._checksum)
-        label = self._label._replace(snapshot=snapshot)
+        label = _sized(self._label, self._size_bytes, self._checksum)
         doing, place = "writing", self._temporary
         try:
             write_fully(self._file, 0, [encode_backup_header(label)])
@@ -290,6 +314,40 @@ class BackupDraft:
         if self._ours:
             with contextlib.suppress(OSError):
                 self._disk.unlink(self._temporary)
+
+
+class BackupStream:
+    """A backup that is being written to a pipe or another open file. Readers refuse it unless it was published."""
+
+    def __init__(self, stream: IO[bytes], path: Path, label: BackupLabel) -> None:
+        self._stream = stream
+        self._path = path
+        self._label = label
+        self._size_bytes = 0
+        self._checksum = 0
+        self._write(encode_backup_header(_sized(label, 0, 0), STREAM_VERSION))
+
+    def append(self, data: bytes) -> None:
+        self._write(data)
+        self._size_bytes += len(data)
+        self._checksum = int(google_crc32c.extend(self._checksum, data))
+
+    def publish(self) -> BackupFile:
+        self._write(_TRAILER.pack(_TRAILER_MAGIC, self._size_bytes, self._checksum))
+        label = _sized(self._label, self._size_bytes, self._checksum)
+        return BackupFile(self._path, label, _header_bytes(label), _TRAILER.size)
+
+    def _write(self, data: bytes) -> None:
+        try:
+            while data:
+                written = self._stream.write(data)
+                data = data[written:] if isinstance(self._stream, io.RawIOBase) else b""  # It may take only a part.
+            self._stream.flush()
+        except OSError as error:
+            raise StorageError(
+                f"writing to {self._path} failed: {error.strerror or error}; the backup is incomplete",
+                next_step="check the program or device that receives it",
+            ) from error
 
 
 def refuse_existing(disk: Disk, path: Path, *, overwrite: bool) -> None:

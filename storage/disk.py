@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import stat
 from collections.abc import Sequence
 from errno import EIO
 from pathlib import Path
@@ -151,6 +152,23 @@ class RealDisk:
 
     def make_directory(self, path: Path) -> None:
         os.mkdir(path, 0o750)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            self.set_owner(descriptor, path)
+        finally:
+            os.close(descriptor)
+
+    def set_owner(self, descriptor: int, path: Path) -> None:
+        """Give what root has just created to the owner of its directory, unless everybody may write there.
+
+        Otherwise one command that root runs on a service's data directory would leave files that the service cannot
+        open. The change is made through the descriptor, because that owner could replace the name by a link.
+        """
+        if os.geteuid() == 0:
+            with contextlib.suppress(OSError):  # The file system or the container may not allow it.
+                parent = path.parent.stat()
+                if parent.st_uid and not parent.st_mode & stat.S_IWOTH:
+                    os.fchown(descriptor, parent.st_uid, parent.st_gid)
 
     def sync_directory(self, path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -180,8 +198,12 @@ class RealDisk:
         return found.f_bavail * found.f_frsize
 
     def open(self, path: Path, *, create: bool) -> File:
-        flags = os.O_RDWR | (os.O_CREAT | os.O_EXCL if create else 0)
-        return RealFile(os.open(path, flags, 0o640))
+        return RealFile(self._create(path) if create else os.open(path, os.O_RDWR))
+
+    def _create(self, path: Path) -> int:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o640)
+        self.set_owner(descriptor, path)
+        return descriptor
 
     def rename(self, source: Path, target: Path) -> None:
         os.rename(source, target)
@@ -190,7 +212,10 @@ class RealDisk:
         os.unlink(path)
 
     def lock(self, path: Path, note: str) -> Lock:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o640)
+        try:
+            descriptor = self._create(path)
+        except FileExistsError:
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o640)
         try:
             # flock and not fcntl's record locks: those vanish when any descriptor of the file is
             # closed anywhere in the process, and do not keep out a second open of one process.

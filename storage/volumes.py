@@ -33,6 +33,8 @@ class VolumeFiles:
         self._disk = disk
         self._folder = folder
         self._verified = set(verified)
+        self._unsynced: set[VolumeName] = set()
+        """Volumes whose last write failed. Their names may not be durable, so no new snapshot may rely on them."""
         self._in_use: WeakSet[Volume] = WeakSet()
         """The state, or a backup in progress, may still read volumes that no kept snapshot refers to."""
 
@@ -59,6 +61,8 @@ class VolumeFiles:
 
     def has(self, name: VolumeName) -> bool:
         """Whether an intact copy is here."""
+        if name in self._unsynced:
+            return False
         if name not in self._verified:
             with suppress(StorageCorrupt):
                 self.verify(name)
@@ -66,6 +70,7 @@ class VolumeFiles:
         return name in self._verified
 
     def write(self, name: VolumeName, data: bytes) -> None:
+        """A file of that name, which the state may be reading, stays in place if this fails."""
         temporary = self._folder / ("volume" + TEMPORARY)
         try:
             with closing(create_anew(self._disk, temporary)) as file:
@@ -75,10 +80,11 @@ class VolumeFiles:
             self._disk.rename(temporary, self.path(name))
             self._disk.sync_directory(self._folder)
         except OSError as error:
-            for path in (temporary, self.path(name)):  # A name that may not be durable must not be found by has().
-                with suppress(OSError):
-                    self._disk.unlink(path)
+            self._unsynced.add(name)
+            with suppress(OSError):
+                self._disk.unlink(temporary)
             raise disk_failure(error, "writing", self.path(name)) from error
+        self._unsynced.discard(name)
         self._verified.add(name)
 
     def attach(self, volume: Volume) -> Volume:

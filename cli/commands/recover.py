@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,6 +13,7 @@ import click
 from ...raft.core.configuration import Configuration
 from ...raft.node.admin.members import configuration_json
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
+from ...storage.formatting import IDENTITY
 from ..app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..offline import MEMBERS, members_text
 from ..output import Column, Columns
@@ -60,6 +62,12 @@ def recover(
     configuration = configure(prospect)
     warnings = consequences(prospect)
     if not dry_run:
+        # Root gives the new files to the directory's owner. Another user cannot.
+        if os.geteuid() not in (0, owner := (data_dir / IDENTITY).stat().st_uid):
+            raise UsageProblem(
+                f"{data_dir} belongs to user {owner}, who could not use the files that you create; nothing was changed",
+                next_step=f"sudo -u '#{owner}' {again}",
+            )
         for warning in warnings:
             session.render.warning(warning)
         if not yes:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, TypeVar, overload
+from typing import IO, Any, Generic, TypeVar, overload
 from uuid import UUID
 
 from ...raft.core.entry import Entry, EntryKind
@@ -15,6 +16,7 @@ from ...raft.core.errors import ConfigurationError, NoLeader, NotFound, NotLeade
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.node.reads import Consistency
+from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.claim import TTL_S
 from ...transport.client.holder import Campaign
 from ..config import NodeConfiguration, retry_policy
@@ -260,6 +262,12 @@ class Node(Generic[C, R]):
         """As :meth:`Client.lead`, on any node. ``holder`` defaults to the node id. The scope is lost if it stops."""
         client, holder = self._alive.submissions.client, holder or self._configuration.node.id
         return client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
+
+    @at_home
+    async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
+        """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state may take any time."""
+        await self.read(lambda: None)  # Waits through an election.
+        return await save_from_node(self._alive.connection.call, path, overwrite)
 
     # -- observation --------------------------------------------------------------------------------
 

@@ -94,6 +94,7 @@ if TYPE_CHECKING:
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
     from .runtime.tls import TlsSettings
     from .transport.client.api import Client
+    from .transport.client.backup import Backup
     from .transport.client.claim import LeaseState
     from .transport.client.holder import Leader
     from .transport.client.sync import SyncClient
@@ -123,6 +124,7 @@ __all__ = [
     "Attempt",
     "AttemptOutcome",
     "AttemptStatus",
+    "Backup",
     "Busy",
     "ChangeRefused",
     "ClaimContext",
@@ -209,6 +211,7 @@ _HOMES = {
     "Attempt": "raft.ports",
     "AttemptOutcome": "raft.ports",
     "AttemptStatus": "raft.ports",
+    "Backup": "transport.client.backup",
     "ClaimContext": "raft.handlers",
     "Client": "transport.client.api",
     "Codec": "runtime.embedding.codec",

@@ -43,6 +43,16 @@ def test_a_follower_is_not_sent_the_volumes_that_it_wrote_itself():
         assert [each.operation_id for each in saved.operations.values()] == [f"op{number}" for number in range(120)]
 
 
+def test_a_backup_that_meets_a_damaged_volume_logs_it():
+    with World(seed=2, options=SMALL) as world:
+        leader = archived(world)
+        leader.host.disk.rot(volumes(leader)[0], 7, 1)
+        session = world.reply(leader, "snapshot.begin")["session"]
+        assert isinstance(world.error(leader, "snapshot.next", session=session, sequence=0), StorageCorrupt)
+        (line,) = world.logged("backup_failed")
+        assert volumes(leader)[0].name in str(line)
+
+
 @pytest.mark.parametrize("how", ["submit", "query"])
 def test_a_node_that_cannot_read_a_command_stops_and_another_answers(how):
     with World(seed=2, options=SMALL) as world:

@@ -103,6 +103,18 @@ def test_an_answer_that_was_lost_is_given_again_and_none_is_skipped() -> None:
         assert world.error(leader, "snapshot.next", session=session, sequence=2).code == "COMMAND_INVALID"
 
 
+def test_a_repeated_request_waits_for_a_slow_part() -> None:
+    with World(seed=4) as world:
+        leader = world.active_leader()
+        session = world.reply(leader, "snapshot.begin")["session"]
+        leader.delay("reading", IDLE_S + 5)
+        first = world.call(leader, "snapshot.next", session=session, sequence=0)
+        world.advance(IDLE_S + 1)
+        assert not world.heard(first)
+        assert world.reply(leader, "snapshot.next", session=session, sequence=0)["last"]
+        assert world.heard(first)
+
+
 def test_sessions_are_few_end_by_themselves_and_are_of_one_process() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()

@@ -110,8 +110,8 @@ def test_every_truncation_of_a_saved_snapshot_is_refused() -> None:
 def test_s55_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
     disk = saved()
     whole = disk.read(FILE)
-    disk.poke(FILE, whole[:8] + b"\0\2 laid out otherwise")
-    with pytest.raises(StorageFormatUnknown, match="format 2 and this program reads up to 1"):
+    disk.poke(FILE, whole[:8] + b"\0\3 laid out otherwise")
+    with pytest.raises(StorageFormatUnknown, match="format 3 and this program reads up to 2"):
         read_backup(disk, FILE)
 
 

@@ -137,6 +137,18 @@ def test_a_full_disk_leaves_the_volume_in_memory():
     assert holds(open_store(disk), 1)
 
 
+def test_a_failed_rewrite_leaves_the_old_file():
+    disk, _ = holding(1)
+    volume = state(1).volumes[0]
+    disk.rot(files(disk)[1], SIZE - 1, 1)
+    volumes = VolumeFiles(disk, files(disk)[1].parent)
+    disk.capacity_bytes = disk.capacity_bytes - disk.capacity_left + SIZE // 2
+    with pytest.raises(StorageFull):
+        volumes.write(volume.name, volume.read(0, SIZE))
+    assert volumes.read(volume.name, 0, 10) == volume.read(0, 10)
+    assert not volumes.has(volume.name)
+
+
 def test_a_transfer_that_fills_the_disk_frees_it_again():
     (_, leader), (disk, follower) = holding(1, 2, 3, 4, 5), holding(1, index=10)
     disk.capacity_bytes = disk.capacity_bytes - disk.capacity_left + 3 * SIZE

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
-from typing import Any
+from typing import IO, Any
 from uuid import UUID
 
 from ...raft import values
@@ -16,6 +17,7 @@ from ...raft.ports import Answer, Clock, Randomness, Wait
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials
+from .backup import Backup, save_from_cluster
 from .bulk import submit_window
 from .calls import Call, call_each
 from .channel import session_of
@@ -230,6 +232,25 @@ class Client:
         return {
             at: body if isinstance(body, FencepostError) else request.parse_reply(body) for at, body in bodies.items()
         }
+
+    async def backup(
+        self,
+        path: str | os.PathLike[str] | IO[bytes],
+        *,
+        overwrite: bool = False,
+        endpoint: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Backup:
+        """Save the cluster's state, as ``fencepost snapshot save`` does, to a path or an open binary file.
+
+        The backup holds everything that was acknowledged before the call. It comes from the leader, or from the node
+        at ``endpoint``. A file appears only once it is complete. ``timeout_s`` applies to each mebibyte.
+
+        Raises :class:`StorageError` if it cannot be written, or with the code SNAPSHOT_EXISTS if the file exists and
+        ``overwrite`` is not set; also :class:`NoLeader`, :class:`NoEndpoint` or :class:`Busy`.
+        """
+        limit_s = self._timeout_s if timeout_s is None else timeout_s
+        return await save_from_cluster(self._engines.current(), endpoint, path, overwrite, limit_s)
 
     async def call(
         self,

@@ -45,7 +45,7 @@ class Engine:
     """The table of requests. The search decides where they go."""
 
     def __init__(self, addresses: Sequence[str], options: ClientOptions) -> None:
-        self._options = options
+        self.options = options
         self._unreached_since_ns = 0
         self._now = options.now_ns
         self.closed = False
@@ -158,7 +158,7 @@ class Engine:
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
         """Drop links to older incarnations once we meet a newer one."""
-        check_welcome_to_client(self._options.cluster_id, welcome, incarnation=self._incarnation)
+        check_welcome_to_client(self.options.cluster_id, welcome, incarnation=self._incarnation)
         link.incarnation = welcome.incarnation
         if welcome.incarnation > self._incarnation:
             self._incarnation = welcome.incarnation
@@ -231,7 +231,7 @@ class Engine:
             return
         request.tries += 1
         at = self._now() + int(
-            jittered_s(self._options.randomness, 0.01, min(0.02 * 2 ** min(request.tries, 6), 0.5)) * _S
+            jittered_s(self.options.randomness, 0.01, min(0.02 * 2 ** min(request.tries, 6), 0.5)) * _S
         )
         self._delayed.append((at, request))
         self._wake_alarm.set(at)
@@ -246,7 +246,7 @@ class Engine:
     def _watch(self, at_ns: int) -> None:
         """Sweep no later than ``at_ns``, keeping the regular interval for link checks."""
         if self._sweep_alarm.at_ns == NEVER:
-            self._look_at_ns = self._now() + int(self._options.sweep_s * _S)
+            self._look_at_ns = self._now() + int(self.options.sweep_s * _S)
         self._sweep_alarm.set(min(at_ns, self._look_at_ns))
 
     def _sweep(self) -> None:
@@ -254,8 +254,8 @@ class Engine:
             return
         now = self._now()
         if now >= self._look_at_ns:
-            self._look_at_ns = now + int(self._options.sweep_s * _S)
-            self.search.sweep_links(self._options.sweep_s)
+            self._look_at_ns = now + int(self.options.sweep_s * _S)
+            self.search.sweep_links(self.options.sweep_s)
             late = False
             for request in self._table.values():
                 request.sweeps += 1
@@ -276,16 +276,16 @@ class Engine:
             self._sweep_alarm.set(next_at)
 
     def _give_up_if_unreachable(self, now: int) -> None:
-        if self._options.unreachable_after_s is None:
+        if self.options.unreachable_after_s is None:
             return
         if not self._waiting or self.endpoints.any_up:
             self._unreached_since_ns = 0
         elif not self._unreached_since_ns:
             self._unreached_since_ns = now
-        elif now - self._unreached_since_ns >= self._options.unreachable_after_s * _S:
+        elif now - self._unreached_since_ns >= self.options.unreachable_after_s * _S:
             for request in list(self._table.values()):
                 if not request.uncertain:
-                    self._fail(request, no_endpoint(f"for {self._options.unreachable_after_s:g} s", self.endpoints))
+                    self._fail(request, no_endpoint(f"for {self.options.unreachable_after_s:g} s", self.endpoints))
 
     def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         self._last_id = request_id = self._last_id + 1

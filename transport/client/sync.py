@@ -97,6 +97,7 @@ class SyncClient:
     discard = _blocking(Client.discard)
     ask = _blocking(Client.ask)
     ask_all = _blocking(Client.ask_all)
+    backup = _blocking(Client.backup)
     call = _blocking(Client.call)
     call_all = _blocking(Client.call_all)
 

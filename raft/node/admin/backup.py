@@ -36,7 +36,8 @@ class _Session:
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.chunks = chunks
-        self.encoding = False
+        self.waiting: list[Reply] = []
+        """The requests for the part that is being encoded. A client that loses its connection asks again."""
         self.encoded = 0
         """The number of parts encoded."""
         self.part: dict[str, Any] | None = None
@@ -89,11 +90,12 @@ class BackupCalls:
             self._renew(name, session)
             reply(session.part, None)
             return
-        if sequence != session.encoded or session.encoding:
+        if sequence != session.encoded:
             raise CommandInvalid(f"part {sequence!r} of session {name} is not the next one, {session.encoded}")
-        session.encoding = True
-        work = partial(_encode_part, session.chunks, session.encoded)
-        self._runner.run(work, contained(reply, partial(self._encoded, name, session, reply)))
+        session.waiting.append(reply)
+        if len(session.waiting) == 1:
+            work = partial(_encode_part, session.chunks, session.encoded)
+            self._runner.run(work, contained(reply, partial(self._encoded, name, session)))
 
     def end(self, parameters: dict[str, Any], reply: Reply) -> None:
         """Close ``session``. Idempotent."""
@@ -132,23 +134,31 @@ class BackupCalls:
             raise NotFound("this node has applied nothing yet", next_step="fencepost status")
         return label_at(raft, applied)
 
-    def _encoded(self, name: str, session: _Session, reply: Reply, part: Any, error: BaseException | None) -> None:
-        session.encoding = False
-        if error is not None:
+    def _encoded(self, name: str, session: _Session, part: Any, error: BaseException | None) -> None:
+        waiting, session.waiting = session.waiting, []
+        failure = _client_error(error)
+        if failure is not None:
+            _LOG.error(
+                "backup_failed", session=name, code=failure.code, reason=failure.message, next_step=failure.next_step
+            )
             self._drop(name)
-            reply(None, _client_error(error))
-            return
-        session.encoded += 1
-        session.part = part
-        if name in self._sessions:
-            self._renew(name, session)
-        reply(part, None)
+        else:
+            session.encoded += 1
+            session.part = part
+            if name in self._sessions:
+                self._renew(name, session)
+        for reply in waiting:
+            reply(part, failure)
 
     def _renew(self, name: str, session: _Session) -> None:
         """Restart the session's idle timer."""
         if session.expiry is not None:
             session.expiry.cancel()
-        session.expiry = self._loop.event_loop.call_later(IDLE_S, self._drop, name)
+        session.expiry = self._loop.event_loop.call_later(IDLE_S, self._expire, name, session)
+
+    def _expire(self, name: str, session: _Session) -> None:
+        if not session.waiting:  # Otherwise the timer restarts when the part is ready.
+            self._drop(name)
 
     def _drop(self, name: str) -> None:
         session = self._sessions.pop(name, None)

@@ -1,0 +1,140 @@
+"""Downloads a backup from a node, for ``snapshot save``, ``Client.backup`` and ``Node.backup``."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from ...raft.core.configuration import decode_configuration
+from ...raft.core.entry import Snapshot
+from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
+from .calls import Call
+from .engine import Engine
+
+if TYPE_CHECKING:
+    from ...storage.backup_files import BackupFile, BackupLabel
+    from ...storage.backup_paths import Target
+
+TRIES = 3
+"""Attempts for a part that did not arrive, or at a busy node."""
+PAUSE_S = 1.0
+END_TIMEOUT_S = 2.0
+"""How long to wait for the node to end the session. It also expires by itself."""
+
+Ask = Callable[[str, dict[str, Any]], Awaitable[Any]]
+"""Calls a method on the one node that the backup is taken from."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """A backup that was saved completely."""
+
+    path: Path
+    """The file, or ``-`` if an open file was given."""
+    cluster_id: str
+    incarnation: int
+    index: int
+    """The backup holds the state after this log index."""
+    size_bytes: int
+    """The size of the state, without the file's header."""
+    _label: BackupLabel = field(repr=False)
+
+
+def backup_of(file: BackupFile) -> Backup:
+    label, snapshot = file.label, file.label.snapshot
+    return Backup(file.path, label.cluster_id, label.incarnation, snapshot.last_index, snapshot.size_bytes, label)
+
+
+def new_label(cluster_id: str, incarnation: int, node_id: str, snapshot: Snapshot) -> BackupLabel:
+    from importlib import metadata
+
+    from ...storage.backup_files import BackupLabel
+
+    return BackupLabel(cluster_id, incarnation, node_id, metadata.version("fencepost"), time.time_ns(), snapshot)
+
+
+async def save_from_cluster(
+    engine: Engine, endpoint: str | None, target: Target, overwrite: bool, timeout_s: float
+) -> Backup:
+    """Save the state of the node at ``endpoint``, by default the leader's.
+
+    A node cannot answer pings while it encodes a large state in one call that holds the GIL. So the download has a
+    connection of its own, which tolerates silence for as long as a call may take.
+    """
+    patient: Engine | None = None
+
+    async def ask(method: str, parameters: dict[str, Any]) -> Any:
+        nonlocal endpoint, patient
+        endpoint = endpoint or await _leader_address(engine, timeout_s)
+        if patient is None:
+            options = engine.options
+            patient = Engine([endpoint], options._replace(sweep_s=max(options.sweep_s, min(timeout_s, 60.0))))
+        return await Call(patient, method, parameters, timeout_s).to_one(endpoint)
+
+    try:
+        return await save_from_node(ask, target, overwrite)
+    finally:
+        if patient is not None:
+            await patient.close()
+
+
+async def _leader_address(engine: Engine, timeout_s: float) -> str:
+    status = await Call(engine, "status", {}, timeout_s).to_leader()
+    for endpoint in engine.endpoints:
+        if endpoint.link is not None and endpoint.node_id == status["node_id"]:
+            return endpoint.address
+    raise NoLeader("no leader to save from; nothing was written", next_step="fencepost status")
+
+
+async def save_from_node(ask: Ask, target: Target, overwrite: bool) -> Backup:
+    from ...storage.backup_paths import BackupWriter  # Most clients never need the storage package.
+
+    # One thread does all the writing, so after a cancellation the cleanup runs behind the write in progress.
+    thread = ThreadPoolExecutor(1, "fencepost-backup")
+    write = partial(asyncio.get_running_loop().run_in_executor, thread)
+    opened = thread.submit(BackupWriter, target, overwrite=overwrite)
+    session: dict[str, Any] = {}
+    try:
+        writer = await asyncio.wrap_future(opened)
+        begun = await _retried(ask, "snapshot.begin", {}, Busy)
+        session["session"] = begun["session"]
+        label = new_label(begun["cluster_id"], begun["incarnation"], begun["node_id"], _snapshot_of(begun))
+        await write(writer.begin, label)
+        for sequence in itertools.count():
+            part = await _retried(ask, "snapshot.next", {**session, "sequence": sequence}, NoEndpoint)
+            await write(writer.append, part["data"])
+            if part["last"]:
+                break
+        return backup_of(await write(writer.publish))
+    finally:
+        closed = write(lambda: opened.cancelled() or opened.exception() or opened.result().close())
+        thread.shutdown(wait=False)
+        await asyncio.shield(closed)
+        if session:
+            with suppress(FencepostError, TimeoutError):
+                async with asyncio.timeout(END_TIMEOUT_S):
+                    await ask("snapshot.end", session)
+
+
+def _snapshot_of(begun: dict[str, Any]) -> Snapshot:
+    configuration = decode_configuration(begun["configuration"])
+    return Snapshot(
+        begun["last_index"], begun["last_term"], begun["last_time_ns"], configuration, begun["configuration_index"]
+    )
+
+
+async def _retried(ask: Ask, method: str, parameters: dict[str, Any], retry_on: type[FencepostError]) -> Any:
+    for _ in range(TRIES - 1):
+        try:
+            return await ask(method, parameters)
+        except retry_on as error:
+            await asyncio.sleep(PAUSE_S if isinstance(error, Busy) else 0)
+    return await ask(method, parameters)
