@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
-import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -13,7 +13,7 @@ from fencepost import Client, StorageError, SyncClient
 from fencepost.storage.backup_files import backup_contents
 from fencepost.storage.backup_paths import open_backup
 
-from .support import Add, Embedded
+from .support import Add, counting
 
 
 def state_in(source) -> bytes:
@@ -22,11 +22,11 @@ def state_in(source) -> bytes:
 
 
 async def test_a_follower_and_both_clients_save_the_acknowledged_state(tmp_path: Path) -> None:
-    async with Embedded(tmp_path, "n1", "n2", "n3") as cluster:
+    async with counting(tmp_path, 3) as cluster:
         follower = await cluster.follower()
         applied = await cluster.nodes[await cluster.leader()].propose(Add("a", 7))
         saved = await cluster.nodes[follower].backup(tmp_path / "node")
-        assert (saved.path, saved.cluster_id) == (tmp_path / "node", "embedded")
+        assert (saved.path, saved.cluster_id) == (tmp_path / "node", cluster.settings_of(follower).cluster_id)
         assert saved.index >= applied.index
         with pytest.raises(StorageError, match="exists"):
             await cluster.nodes[follower].backup(saved.path)
@@ -41,7 +41,7 @@ async def test_a_follower_and_both_clients_save_the_acknowledged_state(tmp_path:
 
 async def test_a_failed_backup_leaves_no_file(tmp_path: Path) -> None:
     (folder := tmp_path / "backups").mkdir()
-    async with Embedded(tmp_path) as cluster:
+    async with counting(tmp_path) as cluster:
         cluster.machines["n1"].snapshot = lambda: map(bytes.fromhex, ["not hexadecimal"])
         with pytest.raises(Exception, match="hexadecimal"):
             await cluster.nodes["n1"].backup(folder / "file")
@@ -50,14 +50,14 @@ async def test_a_failed_backup_leaves_no_file(tmp_path: Path) -> None:
 
 async def test_a_client_waits_for_a_node_that_is_silent_while_it_encodes(tmp_path: Path) -> None:
     """The node's loop is blocked for twenty of the client's sweeps. Four end an ordinary connection."""
-    async with Embedded(tmp_path) as cluster:
+    async with counting(tmp_path) as cluster:
         await cluster.leader()
         client = Client([cluster.settings_of("n1").client], sweep_s=0.01)
         captures = []
 
         def snapshot() -> list[bytes]:
             captures.append(1)
-            threading.Event().wait(0.2)
+            time.sleep(0.2)
             return [b"the state"]
 
         async def save() -> None:

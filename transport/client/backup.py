@@ -11,8 +11,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from ...raft.api.log import BeginSnapshot, Capture, EndSnapshot, NextPart
+from ...raft.api.method import Request, to_wire
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
@@ -22,6 +24,8 @@ from .engine import Engine
 if TYPE_CHECKING:
     from ...storage.backup_files import BackupFile, BackupLabel
     from ...storage.backup_paths import Target
+
+_R = TypeVar("_R")
 
 TRIES = 3
 """Attempts for a part that did not arrive, or at a busy node."""
@@ -101,40 +105,46 @@ async def save_from_node(ask: Ask, target: Target, overwrite: bool) -> Backup:
     thread = ThreadPoolExecutor(1, "fencepost-backup")
     write = partial(asyncio.get_running_loop().run_in_executor, thread)
     opened = thread.submit(BackupWriter, target, overwrite=overwrite)
-    session: dict[str, Any] = {}
+    session = ""
+
+    def close() -> None:
+        if not opened.cancelled() and opened.exception() is None:
+            opened.result().close()
+
     try:
         writer = await asyncio.wrap_future(opened)
-        begun = await _retried(ask, "snapshot.begin", {}, Busy)
-        session["session"] = begun["session"]
-        label = new_label(begun["cluster_id"], begun["incarnation"], begun["node_id"], _snapshot_of(begun))
-        await write(writer.begin, label)
+        begun = await _retried(ask, BeginSnapshot(), Busy)
+        session = begun.session
+        await write(writer.begin, new_label(begun.cluster_id, begun.incarnation, begun.node_id, _snapshot_of(begun)))
         for sequence in itertools.count():
-            part = await _retried(ask, "snapshot.next", {**session, "sequence": sequence}, NoEndpoint)
-            await write(writer.append, part["data"])
-            if part["last"]:
+            part = await _retried(ask, NextPart(session, sequence), NoEndpoint)
+            await write(writer.append, part.data)
+            if part.last:
                 break
         return backup_of(await write(writer.publish))
     finally:
-        closed = write(lambda: opened.cancelled() or opened.exception() or opened.result().close())
+        closed = write(close)
         thread.shutdown(wait=False)
         await asyncio.shield(closed)
         if session:
             with suppress(FencepostError, TimeoutError):
                 async with asyncio.timeout(END_TIMEOUT_S):
-                    await ask("snapshot.end", session)
+                    await _typed(ask, EndSnapshot(session))
 
 
-def _snapshot_of(begun: dict[str, Any]) -> Snapshot:
-    configuration = decode_configuration(begun["configuration"])
-    return Snapshot(
-        begun["last_index"], begun["last_term"], begun["last_time_ns"], configuration, begun["configuration_index"]
-    )
+def _snapshot_of(begun: Capture) -> Snapshot:
+    configuration = decode_configuration(begun.configuration)
+    return Snapshot(begun.last_index, begun.last_term, begun.last_time_ns, configuration, begun.configuration_index)
 
 
-async def _retried(ask: Ask, method: str, parameters: dict[str, Any], retry_on: type[FencepostError]) -> Any:
+async def _typed(ask: Ask, request: Request[_R]) -> _R:
+    return request.parse_reply(await ask(request.method.name, to_wire(request)))
+
+
+async def _retried(ask: Ask, request: Request[_R], retry_on: type[FencepostError]) -> _R:
     for _ in range(TRIES - 1):
         try:
-            return await ask(method, parameters)
+            return await _typed(ask, request)
         except retry_on as error:
             await asyncio.sleep(PAUSE_S if isinstance(error, Busy) else 0)
-    return await ask(method, parameters)
+    return await _typed(ask, request)
