@@ -197,6 +197,7 @@ class FakeNode:
             "incarnation": 1,
             "node_id": self.node_id,
             "session": f"of-{self.node_id}",
+            "version": "0.2.0",
             "last_index": last.index,
             "last_term": last.term,
             "last_time_ns": last.time_ns,
