@@ -122,7 +122,9 @@ class ClientService(LoopObserver):
             self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
         self._turn_or_flush()
 
-    def propose(self, connection: Connection, requests: list[ProposeRequest]) -> None:
+    def propose(self, connection: Connection, requests: list[ProposeRequest], *, checked: bool = False) -> None:
+        """``checked`` says that this node encoded the proposals itself, so its state machine can decode them."""
+        check = None if checked else self._loop.applier.check_proposal
         keys: list[_Key] = []
         data: list[bytes] = []
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
@@ -133,8 +135,14 @@ class ClientService(LoopObserver):
             elif len(body) > entry_bytes_max:
                 self.refused([(connection, request_id, _UNTIL_DONE)], "TOO_LARGE", "")
             else:
-                keys.append((connection, request_id, _UNTIL_DONE))
-                data.append(body)
+                try:
+                    if check is not None:
+                        check(body)
+                except Exception as failure:
+                    self._refuse(connection, request_id, request_failure("propose", failure))
+                else:
+                    keys.append((connection, request_id, _UNTIL_DONE))
+                    data.append(body)
         if keys and self.draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, TypeVar
 
+from ...raft.api.method import Request, to_wire
 from ...raft.core.errors import FencepostError
 from ...raft.node.service import ClientService
 from ...raft.ports import Answer, ProposeRequest, SubmitRequest
+
+R = TypeVar("R")
 
 
 class LocalConnection:
@@ -36,11 +39,11 @@ class LocalConnection:
             self._flush_soon()
         return future
 
-    def call(self, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
+    async def ask(self, request: Request[R]) -> R:
         request_id, future = self._begin()
         if self._ended is None:
-            self._service.call(self, request_id, method, parameters)
-        return future
+            self._service.call(self, request_id, request.method.name, to_wire(request))
+        return request.parse_reply(await future)
 
     def _flush_soon(self) -> None:
         """Requests made in one turn of the loop form one batch."""
@@ -51,7 +54,7 @@ class LocalConnection:
         proposals, self._proposals = self._proposals, []
         submissions, self._submissions = self._submissions, []
         if self._ended is None and proposals:
-            self._service.propose(self, proposals)
+            self._service.propose(self, proposals, checked=True)
         if self._ended is None and submissions:
             self._service.submit(self, submissions)
 

@@ -51,6 +51,14 @@ class Ids:
     def find(self, operation_id: str) -> Remembered | None:
         return self._by_id.get(operation_id)
 
+    def was_applied(self, operation_id: str, index: int) -> bool | None:
+        """Whether the past entry at ``index``, which has this id, was applied. None if that can no longer be told."""
+        record = self._by_id.get(operation_id)
+        if record is not None and record.index == index:
+            return True
+        # Records expire oldest first, so an applied entry that is newer than the oldest record would still have one.
+        return False if self._order and self._order[0].index < index else None
+
     def is_expired(self, operation_id: str) -> bool:
         """Whether this unknown id may have expired. Only a UUIDv7 has a timestamp to check."""
         if not self.forgotten_ns:

@@ -5,8 +5,8 @@
     entry     magic, version, msgpack of Envelope
     answer    version, msgpack of Verdict
 
-An entry with an unknown version stops the node. An entry without the magic did not come from ``Node.propose``:
-every node rejects it when applying it, and the state is unchanged.
+A leader refuses anything else before the log. Earlier versions did not, so every node ignores such an entry when it
+applies it. That includes an unknown version: a new one needs a new feature level, which stops older nodes first.
 """
 
 from __future__ import annotations
@@ -16,11 +16,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from ...raft.core.errors import TransportError, UnknownEntry
+from ...raft.core.errors import TransportError
 
 FORMAT_VERSION = 1
-_MAGIC = b"fpe"
-_HEAD = _MAGIC + bytes((FORMAT_VERSION,))
+_HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _VERDICT_HEAD = bytes((FORMAT_VERSION,))
 
 
@@ -52,7 +51,7 @@ class Status(IntEnum):
     EXPIRED = 2
     """The id has expired, so it may have been applied before."""
     INVALID = 3
-    """The entry did not come from ``Node.propose``."""
+    """The entry did not come from ``Node.propose``, or is listed in ``skip_entries``."""
     RESULT_LOST = 4
     """Applied, but the result is unavailable."""
 
@@ -78,19 +77,13 @@ def encode_envelope(envelope: Envelope) -> bytes:
     return _HEAD + _encoder.encode(envelope)
 
 
-def decode_envelope(data: bytes, index: int) -> Envelope | None:
-    """Return None if ``data`` is not an envelope. Raises :class:`UnknownEntry`, which must stop the node."""
-    if data[:3] != _MAGIC:
-        return None
+def decode_envelope(data: bytes) -> Envelope | None:
+    """Return None if ``data`` is not an envelope."""
     if data[:4] != _HEAD:
-        raise UnknownEntry(
-            f"entry {index} is a proposal of format {data[3] if len(data) > 3 else '-'}; this version reads "
-            f"{FORMAT_VERSION}",
-            next_step="install the version that wrote it; the node applies nothing past it",
-        )
+        return None
     try:
         return _envelopes.decode(memoryview(data)[4:])
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeDecodeError):
         return None
 
 

@@ -9,6 +9,7 @@ from ..config import NodeConfiguration
 from ..node import ComposedNode
 from ..parts import Parts
 from .connection import LocalConnection
+from .machine import EmbeddedMachine
 from .submitting import Submissions
 from .watch import Watch
 
@@ -20,7 +21,8 @@ class Life:
         """Opens the data directory and reads the log. Raises what :class:`ComposedNode` raises."""
         event_loop = asyncio.get_running_loop()
         self.composed = ComposedNode(configuration, parts=parts)
-        self.watch = Watch(self.composed.loop, self.composed.directory.incarnation)
+        machine = parts.machine if isinstance(parts.machine, EmbeddedMachine) else None
+        self.watch = Watch(self.composed.loop, self.composed.directory.incarnation, machine)
         self.composed.loop.observe(self.watch)
         self.connection = LocalConnection(self.composed.service, event_loop)
         self.submissions = Submissions(self.composed, self.connection, event_loop, timeout_s=timeout_s)
@@ -71,6 +73,7 @@ class Life:
 def as_error(failure: BaseException) -> FencepostError:
     if isinstance(failure, FencepostError):
         return failure
-    error = FencepostError(f"the node has failed: {type(failure).__name__}: {failure}")
+    notes = "; ".join(getattr(failure, "__notes__", ()))
+    error = FencepostError(f"the node has failed: {type(failure).__name__}: {failure}", next_step=notes)
     error.__cause__ = failure
     return error

@@ -8,7 +8,8 @@ from __future__ import annotations
 import hashlib
 import inspect
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
@@ -16,10 +17,11 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkabl
 import msgspec
 
 from ...raft.core.entry import Entry
-from ...raft.core.errors import StorageCorrupt, StorageFormatUnknown
+from ...raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from ...raft.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
 from ...raft.node.apply.plain_log import PlainLog
+from ...raft.outbox.codec import Command, check_command
 from .codec import Codec
 from .dedupe import Ids, Remembered
 from .envelope import Envelope, Status, Verdict, decode_envelope, encode_verdict
@@ -81,9 +83,11 @@ class _Head(NamedTuple):
 class EmbeddedMachine(Generic[C, R]):
     """Decodes, deduplicates and applies proposals."""
 
-    def __init__(self, machine: StateMachine[C, R], commands: Codec[C], results: Codec[R]) -> None:
+    def __init__(
+        self, machine: StateMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
+    ) -> None:
         self._machine = machine
-        self._commands = commands
+        self.commands = commands
         self._results = results
         self.ids = Ids()
         self.applied = 0
@@ -91,14 +95,35 @@ class EmbeddedMachine(Generic[C, R]):
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
+        self._skipped = frozenset(skipped)
+        self._tracked_from = 0
+        """The first entry that ``_unapplied`` covers; 0 before the first entry after a start or a restore."""
+        self._unapplied: list[int] = []
+        """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
+
+    def check_proposal(self, data: bytes) -> None:
+        """Raise :class:`CommandInvalid` unless ``data`` is what ``Node.propose`` would send."""
+        envelope = decode_envelope(data)
+        if envelope is None:
+            raise CommandInvalid("this cluster has a state machine, which only takes commands from Node.propose")
+        if envelope.operation_id:
+            check_command(Command(envelope.operation_id, "-", "-", "", b""))
+            if envelope.retention is None or min(envelope.retention) < 1:
+                raise CommandInvalid("a proposal with an id needs retention limits of at least 1")
+        try:
+            self.commands.decode(envelope.command)
+        except Exception as error:  # A custom codec may raise anything.
+            raise CommandInvalid(f"the state machine cannot decode the command: {_text(error)}") from error
 
     def apply(self, entry: Entry) -> bytes:
         """Return the encoded :class:`Verdict`. If the machine or codec raises, the ids are unchanged."""
-        envelope = decode_envelope(entry.data, entry.index)
-        if envelope is None:
-            return encode_verdict(
-                Verdict(Status.INVALID, entry.index, entry.term, False, b"", "not proposed by an embedded node")
-            )
+        if not self._tracked_from:
+            self._tracked_from = entry.index
+        envelope = decode_envelope(entry.data)
+        if envelope is None or entry.index in self._skipped:
+            detail = "not proposed by an embedded node" if envelope is None else "listed in skip_entries"
+            _LOG.warning("entry_ignored", index=entry.index, reason=detail)
+            return encode_verdict(Verdict(Status.INVALID, entry.index, entry.term, False, b"", detail))
         operation_id = envelope.operation_id
         if not operation_id or envelope.retention is None:
             status, result, detail = self._apply(entry, envelope)
@@ -106,8 +131,10 @@ class EmbeddedMachine(Generic[C, R]):
         digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
         known = self.ids.find(operation_id)
         if known is not None:
+            self._unapplied.append(entry.index)
             return encode_verdict(_repeat_verdict(known, digest))
         if self.ids.is_expired(operation_id):
+            self._unapplied.append(entry.index)
             detail = f"operation id {operation_id!r} has expired: it may have been applied before"
             return encode_verdict(Verdict(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
         status, result, detail = self._apply(entry, envelope)
@@ -117,20 +144,39 @@ class EmbeddedMachine(Generic[C, R]):
 
     def _apply(self, entry: Entry, envelope: Envelope) -> tuple[int, bytes, str]:
         try:
-            result = self._machine.apply(entry.index, entry.term, self._commands.decode(envelope.command))
+            result = self._machine.apply(entry.index, entry.term, self.commands.decode(envelope.command))
         except Exception as error:
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
+            error.add_note(f"correct the program, or start every node with Node(..., skip_entries=[{entry.index}])")
             raise
         self.applied += 1
         try:
             data = self._results.encode(result)
         except Exception as error:  # The command is already applied and cannot be undone.
-            _LOG.warning("result cannot be encoded", index=entry.index, error=str(error))
-            return Status.RESULT_LOST, b"", f"its result cannot be encoded: {error}"
+            _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
+            return Status.RESULT_LOST, b"", f"its result cannot be encoded: {_text(error)}"
         if len(data) > RESULT_BYTES_MAX:
             detail = f"its result has {len(data)} bytes; the limit is {RESULT_BYTES_MAX} bytes"
             return Status.RESULT_LOST, b"", detail
         return Status.APPLIED, data, ""
+
+    def was_applied(self, index: int, envelope: Envelope) -> bool | None:
+        """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
+        if index in self._skipped:
+            return False
+        if not envelope.operation_id or envelope.retention is None:
+            return True
+        if 0 < self._tracked_from <= index:
+            at = bisect_left(self._unapplied, index)
+            return self._unapplied[at : at + 1] != [index]
+        # This node got the entry's effect from a snapshot.
+        return self.ids.was_applied(envelope.operation_id, index)
+
+    def log_starts_at(self, index: int) -> None:
+        """Drop what was noted about compacted entries."""
+        if self._unapplied and self._unapplied[0] < index:
+            del self._unapplied[: bisect_left(self._unapplied, index)]
+            self._tracked_from = index
 
     def state_digest(self) -> bytes:
         """Covers the ids, the command count and the application's digest, if it has one."""
@@ -181,6 +227,7 @@ class EmbeddedMachine(Generic[C, R]):
                 machine.restore(prepared.state)
         self.ids, prepared.ids = prepared.ids, self.ids
         self.applied = prepared.applied
+        self._tracked_from, self._unapplied = 0, []
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.adopt(self.prepare(chunks))
@@ -209,6 +256,11 @@ def _after_plain_log(chunks: list[bytes]) -> Prepared:
             next_step="start it without one, or with a new data directory",
         )
     return Prepared(Ids(), 0, None, is_initial=True)
+
+
+def _text(error: Exception) -> str:
+    """An application's error message, made short and encodable."""
+    return str(error)[:1000].encode(errors="backslashreplace").decode()
 
 
 def _repeat_verdict(known: Remembered, digest: bytes) -> Verdict:

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Collection
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, Generic, TypeVar, overload
 from uuid import UUID
 
-from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.errors import ConfigurationError, NoLeader, NotFound, NotLeader, TransportError
+from ...raft.api.cluster import TransferLeader
+from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, TransportError
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.node.reads import Consistency
@@ -23,13 +23,14 @@ from ..config import NodeConfiguration, retry_policy
 from ..parts import Parts, Platform
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
-from .envelope import Envelope, Retention, decode_envelope, encode_envelope
+from .envelope import Envelope, Retention, encode_envelope
+from .following import follow
 from .life import Life
 from .loops import Home, at_home, iterates_at_home
 from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
 from .settings import NodeSettings, configuration_of
-from .submitting import applied_of, check_id
+from .submitting import check_id
 from .values import Applied, Leadership, LogEntry, NodeStatus
 
 C = TypeVar("C")
@@ -38,7 +39,6 @@ T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
-PAGE_ENTRIES = 1000
 DEFAULT_RETENTION = Retention()
 READ_PAUSE_S = 0.05
 """Delay before retrying an unconfirmed read, unless the leader changes first."""
@@ -76,6 +76,7 @@ class Node(Generic[C, R]):
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
         retention: Retention = ...,
+        skip_entries: Collection[int] = (),
         lease_reads: bool = False,
     ) -> None: ...
 
@@ -88,10 +89,12 @@ class Node(Generic[C, R]):
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
         retention: Retention = DEFAULT_RETENTION,
+        skip_entries: Collection[int] = (),
         lease_reads: bool = False,
     ) -> None:
         """``lease_reads`` allows ``consistency="lease"`` reads without a quorum round trip. Use the same value on every
-        node (docs/guarantees.md). Raises :class:`ConfigurationError`."""
+        node (docs/guarantees.md). ``skip_entries`` are the log indexes of commands that stopped the cluster and must
+        not be applied; it must also be the same on every node. Raises :class:`ConfigurationError`."""
         if min(retention) < 1:
             raise ConfigurationError(f"every Retention limit must be at least 1, not {tuple(retention)}")
         self._configuration = configuration_of(settings)
@@ -104,7 +107,7 @@ class Node(Generic[C, R]):
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # One of them is set.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Likewise.
-            self._machine = EmbeddedMachine(machine, self._commands, self._results)
+            self._machine = EmbeddedMachine(machine, self._commands, self._results, skip_entries)
         self._life: Life | None = None
         self._home: Home | None = None
         self._user_machine = machine
@@ -207,8 +210,7 @@ class Node(Generic[C, R]):
         operation_id = check_id(id)
         data = checked(self._commands, command, "command")
         envelope = Envelope(operation_id, self._retention if operation_id else None, data)
-        answer = await life.submissions.propose(encode_envelope(envelope), operation_id, timeout)
-        return applied_of(answer, self._results)
+        return await life.submissions.propose(encode_envelope(envelope), operation_id, self._results, timeout)
 
     @at_home
     async def read(
@@ -250,6 +252,16 @@ class Node(Generic[C, R]):
                 next_step='retry, or use consistency="stale"',
             ) from error
 
+    async def read_with_index(
+        self, query: Callable[[], T], *, consistency: str = "linearizable", timeout_s: float | None = None
+    ) -> tuple[T, int]:
+        """As :meth:`read`, but also return the index of the last log entry that the state includes.
+
+        ``entries(index + 1)`` continues exactly from there. ``query`` must return a copy, since the state moves on.
+        """
+        applier = self._alive.composed.loop.applier
+        return await self.read(lambda: (query(), applier.last_applied), consistency=consistency, timeout=timeout_s)
+
     def lead(
         self,
         scope: str,
@@ -273,39 +285,15 @@ class Node(Generic[C, R]):
 
     @iterates_at_home
     async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C], None]:
-        """Yield the state machine's commands from log index ``start`` as they are applied, until the node closes.
+        """Yield the commands that the state machine applied, from log index ``start``, until the node closes.
 
-        Raises :class:`NotFound` if the requested entries have been compacted.
+        Repeated and refused proposals are left out. Raises :class:`NotFound` if the entries have been compacted;
+        :meth:`read_with_index` then gives a state to continue from.
         """
         life = self._alive
-        at = max(start, 1)
-        while not life.watch.ended:
-            page, at = await self._page(life, at)
-            for entry in page:
-                yield entry
-            if at > life.composed.loop.applier.last_applied:
-                await life.watch.entries_applied()
+        async for entry in follow(life.composed.loop, life.watch, life.connection, self._machine, start):
+            yield entry
         life.raise_if_failed()
-
-    async def _page(self, life: Life, at: int) -> tuple[list[LogEntry[C]], int]:
-        """Return one page of applied commands from index ``at``, and the next index."""
-        body = await life.connection.call("log.entries", {"after_index": at - 1, "limit": PAGE_ENTRIES})
-        if body["first_index"] > at:
-            raise NotFound(
-                f"the entries before {body['first_index']} were compacted, and {at} was requested",
-                next_step="read the current state, then follow the entries after it",
-            )
-        applied = life.composed.loop.applier.last_applied
-        found: list[LogEntry[C]] = []
-        for each in (Entry(*fields) for fields in body["entries"]):
-            if each.index > applied:
-                break
-            at = each.index + 1
-            envelope = decode_envelope(each.data, each.index) if each.kind == EntryKind.EMBEDDED else None
-            if envelope is not None:
-                command = self._commands.decode(envelope.command)
-                found.append(LogEntry(each.index, each.term, each.time_ns, envelope.operation_id, command))
-        return found, at
 
     @iterates_at_home
     async def leadership(self) -> AsyncGenerator[Leadership, None]:
@@ -343,8 +331,7 @@ class Node(Generic[C, R]):
 
         Raises :class:`NotLeader`, :class:`TransferRefused` or :class:`OutcomeUnknown`.
         """
-        body = await self._alive.connection.call("cluster.transfer_leader", {"target": target, "timeout_s": TIMEOUT_S})
-        return str(body["leader"])
+        return (await self._alive.connection.ask(TransferLeader(target))).leader
 
     def asgi(self, *, insecure: bool = False) -> Callable[[Any, Any, Any], Any]:
         """The HTTP API and status page as an ASGI application, to mount under any prefix (docs/http.md).

@@ -19,7 +19,6 @@ from ...raft.core.errors import (
     Outcome,
     OutcomeUnknown,
     ResultLost,
-    TransportError,
     all_errors,
 )
 from ...raft.core.events import Role
@@ -28,6 +27,7 @@ from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, enco
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
 from ...transport.client.api import Client, id_text
+from ...transport.client.uncertainty import after_unknown
 from ..node import ComposedNode
 from .codec import Codec
 from .connection import LocalConnection
@@ -106,9 +106,9 @@ class Submissions:
             operation_id=command.operation_id,
             repeats=False,  # The client already retries until the deadline.
         )
-        return await self._retry(tries, timeout_s)
+        return await self._retry(tries, lambda answer: answer, timeout_s)
 
-    async def propose(self, data: bytes, operation_id: str, timeout_s: float | None) -> Answer:
+    async def propose(self, data: bytes, operation_id: str, results: Codec[R], timeout_s: float | None) -> Applied[R]:
         """``operation_id`` is the id encoded in ``data``. Without one, an unknown outcome is not retried."""
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a command of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
@@ -118,11 +118,12 @@ class Submissions:
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
-        return await self._retry(tries, timeout_s)
+        return await self._retry(tries, lambda answer: applied_of(answer, results), timeout_s)
 
     # -- one deadline over all tries ----------------------------------------------------------------
 
-    async def _retry(self, tries: _Tries, timeout_s: float | None) -> Answer:
+    async def _retry(self, tries: _Tries, read: Callable[[Answer], R], timeout_s: float | None) -> R:
+        """``read`` returns the result in an answer, or raises the refusal that it holds."""
         deadline = self._loop.time() + (self._timeout_s if timeout_s is None else timeout_s)
         unknown: OutcomeUnknown | None = None
         while True:
@@ -132,21 +133,18 @@ class Submissions:
                 if self._raft.role is Role.LEADER:
                     answer = await self._here(tries, deadline)
                     if answer.status == AnswerStatus.DONE:
-                        return answer
+                        return read(answer)
                     if answer.status == AnswerStatus.UNKNOWN:
                         unknown = tries.unknown(answer.detail or answer.code)
                         if not tries.operation_id or answer.state == OperationState.IN_DOUBT:
                             raise unknown
-                return await tries.elsewhere(max(deadline - self._loop.time(), 0.001))
+                return read(await tries.elsewhere(max(deadline - self._loop.time(), 0.001)))
             except OutcomeUnknown as error:
                 if not tries.repeats or self._loop.time() >= deadline:
                     raise
                 unknown = error
             except FencepostError as error:
-                if unknown is not None and (error.outcome is not Outcome.REFUSED or isinstance(error, TransportError)):
-                    # Neither a retryable error nor a refused connection settles the earlier try.
-                    raise unknown from error
-                raise
+                raise after_unknown(unknown, error)  # noqa: B904 - it is the error itself, or has it as its cause
             await asyncio.sleep(PAUSE_S)
 
     async def _here(self, tries: _Tries, deadline: float) -> Answer:

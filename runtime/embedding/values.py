@@ -26,7 +26,7 @@ class Applied(Generic[R_co]):
 
 @dataclass(frozen=True, slots=True)
 class LogEntry(Generic[C_co]):
-    """An applied log entry. A retried id can appear more than once, but only its first entry took effect."""
+    """A command that the state machine applied, with its position in the log."""
 
     index: int
     term: int

@@ -11,13 +11,15 @@ from ...raft.core.events import Role, RoleChange
 from ...raft.core.token import FencingToken
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from .machine import EmbeddedMachine
 from .values import Leadership
 
 
 class Watch(LoopObserver):
     """Wakes waiters, which then read the state themselves, so nothing queues up for a slow one."""
 
-    def __init__(self, loop: RaftLoop, incarnation: int) -> None:
+    def __init__(self, loop: RaftLoop, incarnation: int, machine: EmbeddedMachine[Any, Any] | None) -> None:
+        self._machine = machine
         self._loop = loop
         self._incarnation = incarnation
         self._leads_in = 0
@@ -60,6 +62,8 @@ class Watch(LoopObserver):
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         self._for_entries.set()
         raft = self._loop.raft
+        if self._machine is not None:
+            self._machine.log_starts_at(raft.log.first_index)
         if raft.role is Role.LEADER and not self._leads_in and entries[-1].term == raft.current_term:
             self._leads_in = raft.current_term
             self._for_leadership.set()

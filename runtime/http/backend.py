@@ -29,6 +29,7 @@ from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, Wait
 from ...raft.principal import Certificate, Principal
 from ...transport.client.api import Client
+from ...transport.client.uncertainty import after_unknown
 from ...transport.codec import ErrorBody, error_of
 from .pacing import Pacer
 
@@ -233,10 +234,8 @@ class Session:
             async with self.backend.client(self) as client:
                 return await client.submit(command, wait=wait, timeout_s=max(deadline - loop.time(), 0.001))
         except FencepostError as error:
-            # Only the leader's verdict on the id settles an attempt that this node may have appended.
-            if answer.status == AnswerStatus.UNKNOWN and error.code not in ("OPERATION_ID_REUSED", "OUTCOME_UNKNOWN"):
-                raise _unknown(command, answer.detail) from error
-            raise
+            unknown = _unknown(command, answer.detail) if answer.status == AnswerStatus.UNKNOWN else None
+            raise after_unknown(unknown, error)  # noqa: B904 - it is the error itself, or has it as its cause
 
     def _here(self, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         self.backend.require_running()

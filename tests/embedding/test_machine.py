@@ -8,15 +8,24 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from fencepost import ConfigurationError, Retention
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown, UnknownEntry
+from fencepost.raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from fencepost.raft.node.apply.machines import PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
 from fencepost.runtime.embedding.dedupe import Ids, Remembered
-from fencepost.runtime.embedding.envelope import Envelope, Status, Verdict, decode_verdict, encode_envelope
+from fencepost.runtime.embedding.envelope import (
+    Envelope,
+    Status,
+    Verdict,
+    decode_envelope,
+    decode_verdict,
+    encode_envelope,
+)
 from fencepost.runtime.embedding.machine import RESULT_BYTES_MAX, EmbeddedMachine
 
 from .support import Add, Counters
@@ -124,21 +133,59 @@ def test_an_id_of_a_clock_that_is_ahead_is_refused_once_it_was_forgotten_and_hol
     assert counters.values == {"a": 1, "b": 1, "c": 1, "d": 1, "e": 1}
 
 
-def test_what_is_no_proposal_is_refused_and_what_is_of_another_version_stops_the_node() -> None:
+NO_ENVELOPES = [
+    b"",
+    b"junk",
+    b"fpe",
+    b"fpe!",
+    b"fpe\x02" + proposal("a")[4:],
+    proposal("a")[:5],
+    b"fpe\x01\x93\xa1\xff\xc0\xc4\x00",
+]
+
+
+@pytest.mark.parametrize("junk", NO_ENVELOPES)
+def test_junk_is_refused_before_the_log_and_ignored_in_it(junk: bytes) -> None:
     counters = Counters()
     machine = embedded(counters)
-    for junk in (b"", b"\x00", b"junk", proposal("a")[:5]):
-        assert say(machine, 1, junk).status == Status.INVALID
-    with pytest.raises(UnknownEntry, match="format 2"):
-        machine.apply(entry(1, b"fpe\x02" + proposal("a")[4:]))
+    with pytest.raises(CommandInvalid):
+        machine.check_proposal(junk)
+    assert say(machine, 1, junk).status == Status.INVALID
     assert counters.applied == []
+
+
+@given(st.binary(max_size=3), st.integers(0, 60), st.integers(0, 3))
+def test_whatever_passes_the_check_can_be_applied(noise: bytes, at: int, replaced: int) -> None:
+    machine, valid = embedded(), proposal("a", 1, "x")
+    data = valid[:at] + noise + valid[at + replaced :]
+    try:
+        machine.check_proposal(data)
+    except CommandInvalid:
+        return
+    assert say(machine, 1, data).status == Status.APPLIED
+
+
+def test_applied_entries_are_told_from_others_after_a_restore() -> None:
+    machine, three = embedded(), Retention(ids=3)
+    entries = [proposal("a", 1, id, three) for id in ("p", "p", "q", "q", "r", "s", "r")] + [proposal("a")]
+    for index, data in enumerate(entries, 1):
+        say(machine, index, data)
+
+    def told() -> list[bool | None]:
+        return [machine.was_applied(index, decode_envelope(data)) for index, data in enumerate(entries, 1)]
+
+    assert told() == [True, False, True, False, True, True, False, True]
+    machine.log_starts_at(4)
+    assert told() == [None, None, True, False, True, True, False, True]
+    machine.restore(list(machine.snapshot()))
+    assert told() == [None, None, True, False, True, True, False, True]
 
 
 def test_what_the_machine_or_its_codec_raises_stops_the_node_and_says_where() -> None:
     machine = embedded()
     with pytest.raises(RuntimeError, match="cannot take it") as raised:
         machine.apply(entry(7, proposal("poison", 1, "x")))
-    assert raised.value.__notes__ == ["while entry 7 of term 3 was applied; the node stops before it"]
+    assert raised.value.__notes__[0] == "while entry 7 of term 3 was applied; the node stops before it"
     with pytest.raises(Exception, match="Expected"):
         machine.apply(entry(8, encode_envelope(Envelope("", None, b"\x01"))))
     assert len(machine.ids) == 0

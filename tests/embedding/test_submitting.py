@@ -8,9 +8,18 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import ClusterMismatch, FencepostError, OperationIdReused, OutcomeUnknown
+from fencepost.raft.core.errors import (
+    ClusterMismatch,
+    CommandInvalid,
+    FencepostError,
+    OperationIdExpired,
+    OperationIdReused,
+    OutcomeUnknown,
+)
 from fencepost.raft.core.events import Role
 from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.raft.principal import PermissionDenied
+from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.submitting import Submissions
 
 
@@ -41,20 +50,21 @@ class OthersThatRefuse:
     async def close(self) -> None: ...
 
 
-async def proposed(second: FencepostError) -> Answer:
+async def proposed(second: FencepostError) -> object:
     raft = SimpleNamespace(role=Role.LEADER)
     composed: Any = SimpleNamespace(loop=SimpleNamespace(raft=raft), client=lambda: OthersThatRefuse(second))
     connection: Any = LeaderThatIsReplaced(raft)
     submissions = Submissions(composed, connection, asyncio.get_running_loop(), timeout_s=5.0)
     try:
-        return await submissions.propose(b"x", "op-1", None)
+        return await submissions.propose(b"x", "op-1", MsgpackCodec(), None)
     finally:
         await submissions.end(second)
 
 
-def test_s44_who_refuses_a_connection_says_nothing_of_what_was_tried_before() -> None:
+@pytest.mark.parametrize("refusal", [ClusterMismatch, PermissionDenied, CommandInvalid, OperationIdExpired])
+def test_s44_who_refuses_a_connection_says_nothing_of_what_was_tried_before(refusal) -> None:
     with pytest.raises(OutcomeUnknown, match="op-1 may have been executed"):
-        asyncio.run(proposed(ClusterMismatch("another cluster is behind that address")))
+        asyncio.run(proposed(refusal("no")))
 
 
 def test_what_is_said_of_the_operation_itself_is_its_end() -> None:

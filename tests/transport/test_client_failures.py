@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from fencepost.raft.core.errors import CommandInvalid, NoEndpoint, OutcomeUnknown
+from fencepost.raft.core.errors import CommandInvalid, NoEndpoint, OperationIdExpired, OutcomeUnknown
 from fencepost.raft.ports import AnswerStatus
 from fencepost.raft.principal import PermissionDenied, Unauthenticated
 from fencepost.transport.address import ThreadResolver
@@ -33,7 +33,7 @@ async def test_an_unanswered_cancel_has_an_unknown_outcome():
             await cancelling
 
 
-@pytest.mark.parametrize("denial", [PermissionDenied, Unauthenticated])
+@pytest.mark.parametrize("denial", [PermissionDenied, Unauthenticated, CommandInvalid, OperationIdExpired])
 async def test_a_denied_retry_leaves_the_first_attempt_unknown(denial):
     async with FakeNode() as node, Client([node.address]) as client:
         node.role = "leader"
@@ -83,3 +83,21 @@ async def test_a_name_resolves_again_after_a_thread_could_not_start(monkeypatch)
         with pytest.raises(OSError, match="new thread"):
             await resolver.resolve("n1", 7101)
     assert await resolver.resolve("n1", 7101) == [("127.0.0.1", 7101)]
+
+
+async def test_a_denied_retry_leaves_an_unanswered_cancel_unknown():
+    class DeniesTheRetry(FakeNode):
+        def call(self, connection, request_id, method, parameters):
+            if method != "command.cancel":
+                super().call(connection, request_id, method, parameters)
+            elif self.silent_about:
+                self.silent_about.clear()
+                connection.abort("lost before the reply")
+            else:
+                connection.reply_error(request_id, PermissionDenied("the right was revoked"))
+
+    async with DeniesTheRetry() as node, Client([node.address]) as client:
+        node.role = "leader"
+        node.silent_about.add("command.cancel")
+        with pytest.raises(OutcomeUnknown, match="the right was revoked"):
+            await client.cancel("op-1")

@@ -12,6 +12,7 @@ from .engine import Engine
 from .link import Endpoint, LinkLost
 from .requests import closed_error, no_endpoint
 from .search import PROBE, PROBE_PAUSE_S
+from .uncertainty import after_unknown
 
 
 class _NoReply(Exception):
@@ -96,6 +97,10 @@ class Call:
         except LinkLost as error:
             self._unanswered = True
             raise _NoReply if self.idempotent else self._failure(error) from error
+        except NotLeader:
+            raise
+        except FencepostError as error:
+            raise self._failure(error)  # noqa: B904 - it is the error itself, or has it as its cause
         except asyncio.CancelledError:
             self._unanswered = True
             if self.writes:
@@ -106,7 +111,8 @@ class Call:
         if not (self.writes and self._unanswered):
             return cause
         message = f"{self.method} may have been executed: {cause.message}"
-        return OutcomeUnknown(message, tried=cause.tried or self.engine.endpoints.tried(), next_step="fencepost status")
+        tried = cause.tried or self.engine.endpoints.tried()
+        return after_unknown(OutcomeUnknown(message, tried=tried, next_step="fencepost status"), cause)
 
     def _timed_out(self, tried: list[str]) -> FencepostError:
         message = f"no endpoint answered {self.method} within {self.timeout_s:g} s"

@@ -24,6 +24,7 @@ from ...raft.values import suggested
 from ..codec import ErrorBody, error_of
 from .endpoints import Endpoints
 from .link import ClientLink
+from .uncertainty import after_unknown
 
 LAST_TRY_S = 0.25
 """No retry starts this close to the deadline. Capped at a fifth of the timeout."""
@@ -86,10 +87,9 @@ def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError
     """The error of a REFUSED answer, as the class of its code."""
     message = answer.detail or answer.code
     tried = [f"{address}  refused it: {message}"]
-    if request.uncertain and answer.code in ("UNAUTHENTICATED", "PERMISSION_DENIED"):
-        return failure_of(request, tried)  # These say nothing about the earlier attempt.
     next_step = suggested("command show", request.operation_id) if answer.code == "OPERATION_ID_REUSED" else ""
-    return error_of(ErrorBody(answer.code, message, Outcome.REFUSED, tried, next_step))
+    refusal = error_of(ErrorBody(answer.code, message, Outcome.REFUSED, tried, next_step))
+    return after_unknown(failure_of(request, tried) if request.uncertain else None, refusal)
 
 
 def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:

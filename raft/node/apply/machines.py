@@ -38,6 +38,14 @@ class PreparingMachine(Protocol):
 
 
 @runtime_checkable
+class CheckingMachine(Protocol):
+    """A machine that cannot apply arbitrary bytes. Clients' proposals are checked before they reach the log."""
+
+    def check_proposal(self, data: bytes) -> None:
+        """Raise :class:`CommandInvalid` to refuse ``data``. Must not depend on the state, nor change it."""
+
+
+@runtime_checkable
 class DigestingMachine(Protocol):
     """A machine whose state is compared between nodes."""
 
@@ -80,6 +88,8 @@ class Applier:
         self._all: dict[int, Machine] = {int(EntryKind.CLUSTER): self.cluster}
         self._all[int(EntryKind.COORDINATION)] = self.coordination
         self._all |= {int(kind): machines[kind] for kind in sorted(machines)}
+        embedded = machines.get(EntryKind.EMBEDDED)
+        self.check_proposal = embedded.check_proposal if isinstance(embedded, CheckingMachine) else None
         self._activate()
         self.last_applied = 0
         self._point_entries = point_entries

@@ -1,0 +1,80 @@
+"""Proposals that must not be applied, and what subscribers see of them."""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+
+import pytest
+
+from fencepost import CommandInvalid, FencepostError, Node, OperationIdReused, Retention
+from fencepost.runtime.embedding.codec import MsgpackCodec
+from fencepost.runtime.embedding.envelope import Envelope, encode_envelope
+
+from .support import Add, Counters, counting
+
+ONE = MsgpackCodec().encode(Add("a", 1))
+
+
+async def commands_until_end(node, start=1):
+    seen = []
+    async with aclosing(node.entries(start)) as entries:
+        async for entry in entries:
+            if entry.command.name == "end":
+                return seen
+            seen.append(entry.command)
+
+
+async def test_bad_proposals_never_reach_the_log(tmp_path):
+    envelopes = [Envelope("", None, b"\x01"), Envelope("x" * 300, Retention(), ONE), Envelope("x", Retention(0), ONE)]
+    async with counting(tmp_path) as cluster, cluster.client() as client:
+        node = cluster.nodes["n1"]
+        first = await node.propose(Add("a", 1))
+        for data in (b"fpe!", b"text", *map(encode_envelope, envelopes)):
+            with pytest.raises(CommandInvalid):
+                await client.propose(data)
+        log = (await client.call("log.entries", {"after_index": first.index}))["entries"]
+        assert [kind for _, _, kind, *_ in log if kind == 3] == []
+        assert (await node.propose(Add("a", 1))).result == 2
+
+
+async def test_node_starts_on_a_log_that_holds_bad_entries(tmp_path):
+    cluster = counting(tmp_path)
+    settings = cluster.settings_of("n1")
+    async with Node(settings), cluster.client() as client:  # Without a state machine, it accepts any bytes.
+        await client.propose(b"fpe!")
+        undecodable = await client.propose(encode_envelope(Envelope("", None, b"\x01")))
+    # It may be a command of another version of the program, so it is not dropped without being asked to.
+    with pytest.raises(FencepostError) as stopped:
+        async with Node(settings, Counters()) as node:
+            await node.stopped()
+    assert f"skip_entries=[{undecodable.index}]" in stopped.value.next_step
+    async with Node(settings, Counters(), skip_entries=[undecodable.index]) as node:
+        assert (await node.propose(Add("a", 1))).result == 1
+        await node.propose(Add("end", 0))
+        assert await commands_until_end(node) == [Add("a", 1)]
+
+
+async def test_entries_leave_out_repeats_and_refusals_also_after_a_restart(tmp_path):
+    async with counting(tmp_path, snapshot_entries=5) as cluster:
+        node = cluster.nodes["n1"]
+        for number in range(6):
+            await node.propose(Add("a", number), id=f"id-{number}")
+            await node.propose(Add("a", number), id=f"id-{number}")
+            with pytest.raises(OperationIdReused):
+                await node.propose(Add("reused", 1), id=f"id-{number}")
+        await node.propose(Add("end", 0))
+        applied = [Add("a", number) for number in range(6)]
+        assert await commands_until_end(node) == applied
+        await cluster.restart()
+        assert await commands_until_end(cluster.nodes["n1"]) == applied
+        assert len(cluster.machines["n1"].applied) < 7, "the rest came from a snapshot"
+
+
+async def test_entries_continue_from_a_state_and_its_index(tmp_path):
+    async with counting(tmp_path) as cluster:
+        node, machine = cluster.nodes["n1"], cluster.machines["n1"]
+        await node.propose(Add("a", 1))
+        state, index = await node.read_with_index(lambda: dict(machine.values))
+        await node.propose(Add("a", 2))
+        await node.propose(Add("end", 0))
+        assert (state, await commands_until_end(node, index + 1)) == ({"a": 1}, [Add("a", 2)])

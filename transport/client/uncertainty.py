@@ -1,0 +1,24 @@
+"""What to report when one try of a request has an unknown outcome and a later try fails.
+
+The client, embedded nodes and the HTTP API all retry, and all use this rule.
+"""
+
+from __future__ import annotations
+
+from ...raft.core.errors import FencepostError, OperationIdReused, OutcomeUnknown, ResultLost, WrongState
+
+_VERDICTS = (OperationIdReused, ResultLost, WrongState, OutcomeUnknown)
+
+
+def after_unknown(unknown: OutcomeUnknown | None, later: FencepostError) -> FencepostError:
+    """The error to raise for ``later``. ``unknown`` is the outcome of an earlier try, if there was such a try.
+
+    Most errors only describe the try that got them: a missing right, a limit or an expired id says nothing about what
+    an earlier try did. Only the cluster's verdict on the operation itself covers all tries.
+    """
+    if unknown is None or isinstance(later, _VERDICTS):
+        return later
+    tried = [*unknown.tried, f"a later try failed with {later.code}: {later.message}"]
+    error = OutcomeUnknown(unknown.message, tried=tried, next_step=unknown.next_step)
+    error.__cause__ = later
+    return error
