@@ -20,10 +20,9 @@ from fencepost.cli.bulk.run import BulkRun, Fate, Summary
 from fencepost.cli.output import Renderer
 from fencepost.raft.core.errors import NoLeader
 from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
-from tests.waiting import eventually
+from fencepost.raft.ports import AnswerStatus, Wait
 
-from .fake_cluster import FakeCluster, unused_address
+from .nodes import Cluster, unused_address
 from .running import PROGRAM, environment, run, start
 
 FATES = ("done", "replayed", "failed", "refused", "not_submitted", "unknown")
@@ -34,20 +33,8 @@ def write(path: Path, rows: list[Any]) -> str:
     return f"@{path}"
 
 
-def bulk(cluster: FakeCluster, source: str, *more: str, **keywords: Any) -> tuple[int, dict[str, Any]]:
-    result = run(
-        "submit",
-        "ledger",
-        "credit",
-        "--bulk",
-        source,
-        "--endpoints",
-        cluster.endpoints,
-        "-o",
-        "json",
-        *more,
-        **keywords,
-    )
+def bulk(cluster: Cluster, source: str, *more: str, effect: str = "credit") -> tuple[int, dict[str, Any]]:
+    result = run("submit", "ledger", effect, "--bulk", source, "--endpoints", cluster.endpoints, "-o", "json", *more)
     assert result.stdout, result.stderr
     body = json.loads(result.stdout)
     assert sum(body[fate] for fate in FATES) == body["lines"]
@@ -58,7 +45,7 @@ def counts(body: dict[str, Any]) -> dict[str, int]:
     return {fate: body[fate] for fate in FATES if body[fate]}
 
 
-def test_real_webhooks_once_and_again(cluster: FakeCluster, data_folder: Path) -> None:
+def test_real_webhooks_once_and_again(cluster: Cluster, data_folder: Path) -> None:
     source = f"@{data_folder / 'webhooks.jsonl'}"
     fields = ("--id-field", "delivery", "--lane-field", "payload.repository.full_name")
     rows = [json.loads(line) for line in (data_folder / "webhooks.jsonl").read_text().splitlines()]
@@ -76,44 +63,42 @@ def test_real_webhooks_once_and_again(cluster: FakeCluster, data_folder: Path) -
             lanes.setdefault(name, []).append(row["delivery"])
     assert max(len(lane) for lane in lanes.values()) == 230
     for name, expected in lanes.items():
-        assert cluster.order_of(name) == list(dict.fromkeys(expected))
+        assert cluster.ids(lane=name) == list(dict.fromkeys(expected))
 
     code, body = bulk(cluster, source, *fields)
     assert (code, counts(body)) == (0, {"replayed": 329})
 
 
-def test_order_within_a_lane_survives_refusals(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_order_within_a_lane_survives_refusals(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"id": f"{lane}{number}", "lane": lane} for number in range(8) for lane in "ab"]
     # The first of a lane is turned away three times: what follows must not overtake it.
-    cluster.refusals = {"a0": 3, "a3": 1, "b1": 2}
+    lost = (AnswerStatus.RETRY, "LEADERSHIP_LOST")
+    cluster.tap.turned_away = {"a0": [lost] * 3, "a3": [lost], "b1": [lost] * 2}
     code, body = bulk(cluster, write(tmp_path / "rows", rows), "--lane-field", "lane")
     assert (code, counts(body)) == (0, {"done": 16})
     for lane in "ab":
-        assert cluster.order_of(lane) == [f"{lane}{number}" for number in range(8)]
-    assert cluster.refusals == {"a0": 0, "a3": 0, "b1": 0}
+        assert cluster.ids(lane=lane) == [f"{lane}{number}" for number in range(8)]
+    assert cluster.tap.turned_away == {"a0": [], "a3": [], "b1": []}
 
 
-def test_lane_mates_do_not_wait_for_execution(cluster: FakeCluster, tmp_path: Path) -> None:
-    cluster.held["a0"] = []
-    source = write(tmp_path / "rows", [{"id": f"a{number}", "lane": "a"} for number in range(3)])
-    process = start("submit", "l", "e", "--bulk", source, "--lane-field", "lane", "--endpoints", cluster.endpoints)
-    eventually(
-        lambda: cluster.do(lambda: len(cluster.commands) == 3 and bool(cluster.held["a0"])),
-        within_s=20,
-        what="the lane is committed while its first command has not ended",
-    )
-    cluster.release("a0")
+def test_lane_mates_do_not_wait_for_execution(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.held.add("m0")
+    source = write(tmp_path / "rows", [{"id": f"m{number}", "lane": "m"} for number in range(3)])
+    process = start("submit", "bank", "pay", "--bulk", source, "--lane-field", "lane", "--endpoints", cluster.endpoints)
+    cluster.wait_for("m2", "committed")
+    cluster.wait_for("m0", "dispatched")
+    cluster.held.remove("m0")
     stdout, _ = process.communicate(timeout=20)
     assert process.returncode == 0
     assert b"\ndone           3\n" in stdout
 
 
-def test_malformed_lines_are_refused_and_the_others_go_on(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_malformed_lines_are_refused_and_the_others_go_on(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"id": "a"}, "{", {"no": "id"}, {"id": True}, "", {"id": 7}, {"id": None}, {"id": ["x"]}]
     source = write(tmp_path / "rows", rows)
     code, body = bulk(cluster, source)
     assert (code, counts(body)) == (2, {"done": 2, "refused": 5})
-    assert sorted(cluster.commands) == ["7", "a"]
+    assert sorted(cluster.ids()) == ["7", "a"]
     assert [(problem["line"], problem["message"].split(";")[0]) for problem in body["problems"]] == [
         (2, "the payload is not JSON: Expecting property name enclosed in double quotes at column 2"),
         (3, "the line has no 'id', where --id-field looks for the id"),
@@ -125,101 +110,113 @@ def test_malformed_lines_are_refused_and_the_others_go_on(cluster: FakeCluster, 
     assert "warning: line 3: refused: COMMAND_INVALID: the line has no 'id', where --id-field looks " in result.stderr
 
 
-def test_not_utf8_and_a_byte_order_mark(cluster: FakeCluster, tmp_path: Path) -> None:
-    (tmp_path / "rows").write_bytes(b'\xef\xbb\xbf{"id": "a"}\n{"id": "\xff"}\n')
+def test_not_utf8_and_a_byte_order_mark(cluster: Cluster, tmp_path: Path) -> None:
+    (tmp_path / "rows").write_bytes(b'\xef\xbb\xbf{"id": "bom"}\n{"id": "\xff"}\n')
     code, body = bulk(cluster, f"@{tmp_path}/rows")
-    assert (code, counts(body), list(cluster.commands)) == (2, {"done": 1, "refused": 1}, ["a"])
+    assert (code, counts(body), cluster.ids()) == (2, {"done": 1, "refused": 1}, ["bom"])
     assert body["problems"][0]["message"] == "not UTF-8 at character 9; save the file as UTF-8"
 
 
-def test_fields_by_dotted_path(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_fields_by_dotted_path(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"m": [{"k": "x"}], "p": {"v": 1}, "w": {"l": "L"}}, {"m": [{"k": "y"}], "w": {"l": None}}]
     source = write(tmp_path / "rows", rows)
     flags = ("--id-field", "m.0.k", "--lane-field", "w.l", "--payload-field", "p")
-    code, body = bulk(cluster, source, *flags)
+    code, body = bulk(cluster, source, *flags, "--wait", "committed", effect="undefined")
     assert (code, counts(body)) == (2, {"done": 1, "refused": 1})
     assert body["problems"][0]["message"] == "the line has no 'p', where --payload-field looks for the payload"
-    assert (cluster.commands["x"]["payload"], cluster.commands["x"]["lane"]) == ('{"v":1}', "L")
+    assert (cluster.ids(lane="L"), cluster.get("x")["payload"]) == (["x"], '{"v":1}')
     code, body = bulk(cluster, source, *flags[:4], "--lane-missing", "error")
     assert body["problems"][-1]["message"] == "the line has no 'w.l', where --lane-field looks for the lane"
 
 
-def test_conflicts_and_failures(cluster: FakeCluster, tmp_path: Path) -> None:
-    rows = [{"id": "a", "v": 1}, {"id": "a", "v": 2}, {"id": "b"}]
+def test_conflicts_and_failures(cluster: Cluster, tmp_path: Path) -> None:
+    rows = [{"id": "twice", "v": 1}, {"id": "twice", "v": 2}, {"id": "once"}]
     code, body = bulk(cluster, write(tmp_path / "rows", rows), "--window", "1")
     assert (code, counts(body), body["conflicts"]) == (6, {"done": 2, "refused": 1}, 1)
-    cluster.failing.add("credit")
-    code, body = bulk(cluster, write(tmp_path / "rows", [{"id": "c"}, {"id": "b"}]))
-    assert (code, counts(body)) == (8, {"failed": 1, "replayed": 1})
+    source = write(tmp_path / "rows", [{"id": "debit"}])
+    for _ in range(2):  # A failure that is replayed is still a failure.
+        code, body = bulk(cluster, source, effect="debit")
+        assert (code, counts(body)) == (8, {"failed": 1})
 
 
-def test_stop_on_error(cluster: FakeCluster, tmp_path: Path) -> None:
-    source = write(tmp_path / "rows", [{"id": "a"}, "{", {"id": "c"}])
+def test_stop_on_error(cluster: Cluster, tmp_path: Path) -> None:
+    source = write(tmp_path / "rows", [{"id": "before"}, "{", {"id": "after"}])
     code, body = bulk(cluster, source, "--stop-on-error", "--window", "1")
     assert (code, counts(body)) == (2, {"done": 1, "refused": 1})
     assert body["stopped"] == "at line 2: COMMAND_INVALID"
-    assert list(cluster.commands) == ["a"]
+    assert cluster.ids() == ["before"]
 
 
-def test_an_unanswered_command_holds_its_lane(cluster: FakeCluster, tmp_path: Path) -> None:
-    cluster.silent.add("a1")
-    rows = [{"id": f"a{number}", "lane": "a"} for number in range(4)]
+def test_an_unanswered_command_holds_its_lane(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.tap.unanswered.add("u1")
+    rows = [{"id": f"u{number}", "lane": "u"} for number in range(4)]
+    bulk(cluster, write(tmp_path / "rows", rows[:1]), "--lane-field", "lane")  # Without the short timeout.
     code, body = bulk(cluster, write(tmp_path / "rows", rows), "--lane-field", "lane", "--timeout", "500ms")
-    assert (code, counts(body)) == (5, {"done": 1, "unknown": 1, "not_submitted": 2})
-    assert {identity for identity, _ in cluster.received} == {"a0", "a1"}
-    cluster.silent.clear()
+    assert (code, counts(body)) == (5, {"replayed": 1, "unknown": 1, "not_submitted": 2})
+    assert {identity for identity, _ in cluster.tap.submissions} == {"u0", "u1"}
+    cluster.tap.unanswered.clear()
+    cluster.wait_for("u1", "succeeded")
     code, body = bulk(cluster, f"@{tmp_path}/rows", "--lane-field", "lane")
     assert (code, counts(body)) == (0, {"replayed": 2, "done": 2})
-    assert cluster.order_of("a") == ["a0", "a1", "a2", "a3"]
+    assert cluster.ids(lane="u") == ["u0", "u1", "u2", "u3"]
 
 
-def test_the_run_stops_when_the_cluster_is_away(tmp_path: Path) -> None:
+def test_the_run_stops_when_the_cluster_is_away(leaderless: Cluster, tmp_path: Path) -> None:
     rows = [{"id": f"{number}"} for number in range(20)]
     source = write(tmp_path / "rows", rows)
-    with FakeCluster(leader="") as cluster:
-        code, body = bulk(cluster, source, "--window", "4", "--timeout", "300ms")
+    code, body = bulk(leaderless, source, "--window", "4", "--timeout", "300ms")
     assert code == 4
     # Those in the window had their time; nobody waits for the rest one after another.
     assert counts(body)["not_submitted"] == body["lines"] < 20
     assert "NO_LEADER" in body["stopped"]
     result = run(
-        "submit", "l", "e", "--bulk", source, "--endpoints", unused_address(), "--timeout", "300ms", "--window", "2"
+        "submit",
+        "bank",
+        "pay",
+        "--bulk",
+        source,
+        "--endpoints",
+        unused_address(),
+        "--timeout",
+        "300ms",
+        "--window",
+        "2",
     )
     assert result.exit_code == 3
     assert "run the same command again: operation ids make it safe" in result.stdout
     assert result.stderr.count("not submitted: NO_ENDPOINT") == 1, "once, not for each line under way"
 
 
-def test_a_cluster_that_refuses_the_client_refuses_no_command(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_a_cluster_that_refuses_the_client_refuses_no_command(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": f"{number}"} for number in range(20)])
     submit = ("submit", "ledger", "credit", "--bulk", source, "--endpoints", cluster.endpoints, "--window", "4")
     # In a process of its own: the nodes of this one log that they turned somebody away.
     process = start(*submit, "-o", "json", FENCEPOST_CLUSTER_ID="other")
     body = json.loads(process.communicate(timeout=20)[0])
-    assert (process.returncode, cluster.commands) == (3, {})
+    assert (process.returncode, cluster.ids()) == (3, [])
     assert counts(body)["not_submitted"] == body["lines"] < 20
     assert "CLUSTER_MISMATCH" in body["stopped"]
 
 
-def test_a_resume_file_skips_what_has_ended(cluster: FakeCluster, tmp_path: Path) -> None:
-    source = write(tmp_path / "rows", [{"id": "a"}, {"id": "b"}, {"id": "c"}])
+def test_a_resume_file_skips_what_has_ended(cluster: Cluster, tmp_path: Path) -> None:
+    source = write(tmp_path / "rows", [{"id": "r1"}, {"id": "r2"}, {"id": "r3"}])
     journal = tmp_path / "journal"
-    bulk(cluster, write(tmp_path / "first", [{"id": "a"}, {"id": "b"}]), "--resume-file", str(journal))
+    bulk(cluster, write(tmp_path / "first", [{"id": "r1"}, {"id": "r2"}]), "--resume-file", str(journal))
     with journal.open("ab") as file:
-        file.write(b'{"line": 3, "id": "c", "dig')  # killed in the middle of a line
-    cluster.received.clear()
+        file.write(b'{"line": 3, "id": "r3", "dig')  # killed in the middle of a line
+    cluster.tap.submissions.clear()
     code, body = bulk(cluster, source, "--resume-file", str(journal))
     assert (code, counts(body), body["resumed"], body["submitted"]) == (0, {"done": 3}, 2, 1)
-    assert {identity for identity, _ in cluster.received} == {"c"}
+    assert {identity for identity, _ in cluster.tap.submissions} == {"r3"}
     assert [json.loads(line)["fate"] for line in journal.read_text().splitlines()[1:]] == ["done"] * 3
     # A line that has changed since is another command: it is sent, and its conflict is seen.
-    code, body = bulk(cluster, write(tmp_path / "rows", [{"id": "a", "v": 2}]), "--resume-file", str(journal))
+    code, body = bulk(cluster, write(tmp_path / "rows", [{"id": "r1", "v": 2}]), "--resume-file", str(journal))
     assert (code, body["conflicts"]) == (6, 1)
 
 
-def test_a_resume_file_holds_no_more_than_outcomes(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_a_resume_file_holds_no_more_than_outcomes(cluster: Cluster, tmp_path: Path) -> None:
     """Committed is not ended: a later run that waits for the outcome must ask for it."""
-    source, journal = write(tmp_path / "rows", [{"id": "a"}, {"id": "b"}]), tmp_path / "journal"
+    source, journal = write(tmp_path / "rows", [{"id": "o1"}, {"id": "o2"}]), tmp_path / "journal"
     code, _ = bulk(cluster, source, "--resume-file", str(journal), "--wait", "committed")
     assert (code, len(journal.read_text().splitlines())) == (0, 1)
     code, body = bulk(cluster, source, "--resume-file", str(journal))
@@ -227,51 +224,59 @@ def test_a_resume_file_holds_no_more_than_outcomes(cluster: FakeCluster, tmp_pat
     assert len(journal.read_text().splitlines()) == 3
 
 
-def test_a_resume_file_that_is_something_else_is_left_alone(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_a_resume_file_that_is_something_else_is_left_alone(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "a"}])
     for text in ("precious\n", "precious", '{"fencepost": "bulk-journal", "version": 2}\n'):
         (tmp_path / "other").write_text(text)
         result = run(
-            "submit", "l", "e", "--bulk", source, "--resume-file", f"{tmp_path}/other", "--endpoints", cluster.endpoints
+            "submit",
+            "bank",
+            "pay",
+            "--bulk",
+            source,
+            "--resume-file",
+            f"{tmp_path}/other",
+            "--endpoints",
+            cluster.endpoints,
         )
         assert result.exit_code == 2
         assert "is not a resume file of this version; nothing was sent" in result.stderr
         assert (tmp_path / "other").read_text() == text
-    assert cluster.received == []
+    assert cluster.tap.submissions == []
 
 
-def test_a_resume_file_in_use_is_refused(cluster: FakeCluster, tmp_path: Path) -> None:
-    cluster.held["a"] = []
-    source, journal = write(tmp_path / "rows", [{"id": "a"}]), f"{tmp_path}/journal"
-    command = ("submit", "l", "e", "--bulk", source, "--resume-file", journal, "--endpoints", cluster.endpoints)
+def test_a_resume_file_in_use_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.held.add("locked")
+    source, journal = write(tmp_path / "rows", [{"id": "locked"}]), f"{tmp_path}/journal"
+    command = ("submit", "bank", "pay", "--bulk", source, "--resume-file", journal, "--endpoints", cluster.endpoints)
     first = start(*command)
-    eventually(lambda: cluster.do(lambda: list(cluster.held["a"])), within_s=20, what="the first run is under way")
+    cluster.wait_for("locked", "dispatched")
     second = run(*command)
     assert (second.exit_code, "another submission uses it" in second.stderr) == (2, True)
-    cluster.release("a")
+    cluster.held.remove("locked")
     first.communicate(timeout=20)
     assert first.returncode == 0
 
 
-def test_lines_from_a_pipe_are_submitted_as_they_come(cluster: FakeCluster) -> None:
-    process = start("submit", "l", "e", "--bulk", "-", "--endpoints", cluster.endpoints)
+def test_lines_from_a_pipe_are_submitted_as_they_come(cluster: Cluster) -> None:
+    process = start("submit", "bank", "pay", "--bulk", "-", "--endpoints", cluster.endpoints)
     assert process.stdin is not None
-    process.stdin.write(b'{"id": "a"}\n')
+    process.stdin.write(b'{"id": "p1"}\n')
     process.stdin.flush()
-    eventually(lambda: cluster.do(lambda: "a" in cluster.commands), within_s=20, what="the line is submitted")
-    stdout, _ = process.communicate(b'{"id": "b"}', timeout=20)
-    assert (process.returncode, list(cluster.commands)) == (0, ["a", "b"])
+    cluster.wait_for("p1", "succeeded")
+    stdout, _ = process.communicate(b'{"id": "p2"}', timeout=20)
+    assert (process.returncode, cluster.ids()) == (0, ["p1", "p2"])
     assert b"\ndone           2\n" in stdout
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_interrupted_it_still_sums_up(cluster: FakeCluster, tmp_path: Path, number: int, code: int) -> None:
-    cluster.held["b"] = []
-    process = start("submit", "l", "e", "--bulk", "-", "--endpoints", cluster.endpoints, "-o", "json")
+def test_interrupted_it_still_sums_up(cluster: Cluster, tmp_path: Path, number: int, code: int) -> None:
+    cluster.held.add(f"slow{code}")
+    process = start("submit", "bank", "pay", "--bulk", "-", "--endpoints", cluster.endpoints, "-ojson", "--window=1")
     assert process.stdin is not None
-    process.stdin.write(b'{"id": "a"}\n{"id": "b"}\n')
+    process.stdin.write(b'{"id": "quick%d"}\n{"id": "slow%d"}\n' % (code, code))
     process.stdin.flush()
-    eventually(lambda: cluster.do(lambda: list(cluster.held["b"])), within_s=20, what="both lines are submitted")
+    cluster.wait_for(f"slow{code}", "dispatched")  # With a window of one, the first line has its answer by now.
     process.send_signal(number)
     # stdin stays open: a reader blocked there must not keep the process.
     process.wait(timeout=20)
@@ -311,10 +316,10 @@ async def test_progress_as_lines(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert capsys.readouterr().err.splitlines()[0] == "2 of 3 lines: 1 done, 1 refused"
 
 
-def test_progress_on_a_terminal(cluster: FakeCluster, tmp_path: Path) -> None:
-    source = write(tmp_path / "rows", [{"id": f"{number}"} for number in range(5)])
+def test_progress_on_a_terminal(cluster: Cluster, tmp_path: Path) -> None:
+    source = write(tmp_path / "rows", [{"id": f"bar{number}"} for number in range(5)])
     terminal, inner = pty.openpty()
-    command = ("submit", "l", "e", "--bulk", source, "--endpoints", cluster.endpoints)
+    command = ("submit", "bank", "pay", "--bulk", source, "--endpoints", cluster.endpoints)
     process = subprocess.Popen(
         [*PROGRAM, *command], env=environment(TERM="xterm", COLUMNS="120"), stdout=subprocess.PIPE, stderr=inner
     )
@@ -337,23 +342,24 @@ def _read(terminal: int) -> bytes:
         return b""
 
 
-def test_wait_committed_asks_once(cluster: FakeCluster, tmp_path: Path) -> None:
-    source = write(tmp_path / "rows", [{"id": "a", "lane": "x"}, {"id": "b"}])
+def test_wait_committed_asks_once(cluster: Cluster, tmp_path: Path) -> None:
+    source = write(tmp_path / "rows", [{"id": "w1", "lane": "w"}, {"id": "w2"}])
     code, body = bulk(cluster, source, "--wait", "committed", "--lane-field", "lane")
     assert (code, counts(body)) == (0, {"done": 2})
-    assert sorted(cluster.received) == [("a", Wait.COMMITTED), ("b", Wait.COMMITTED)]
+    assert sorted(cluster.tap.submissions) == [("w1", Wait.COMMITTED), ("w2", Wait.COMMITTED)]
 
 
 @pytest.mark.parametrize(("error", "exit_code"), [("OPERATION_ID_EXPIRED", 6), ("TOO_LARGE", 2)])
 def test_a_line_that_the_node_refuses_does_not_stop_the_run(cluster, tmp_path, error, exit_code):
-    cluster.rejected["a"] = error
-    code, body = bulk(cluster, write(tmp_path / "rows", [{"id": id, "k": "x"} for id in "abc"]), "--lane-field", "k")
+    cluster.tap.turned_away[f"{error}-0"] = [(AnswerStatus.REFUSED, error)]
+    rows = [{"id": f"{error}-{number}", "k": "k"} for number in range(3)]
+    code, body = bulk(cluster, write(tmp_path / "rows", rows), "--lane-field", "k")
     assert (code, counts(body), body["stopped"]) == (exit_code, {"refused": 1, "done": 2}, None)
 
 
 @pytest.mark.parametrize(("field", "warns"), [("acount", True), ("account", False)])
 def test_a_lane_field_that_no_line_has_is_reported(cluster, tmp_path, field, warns):
-    source = write(tmp_path / "rows", [{"id": "a", "account": "x"}, {"id": "b"}])
+    source = write(tmp_path / "rows", [{"id": f"{field}1", "account": "x"}, {"id": f"{field}2"}])
     result = run(
         "submit", "ledger", "credit", "--bulk", source, "--lane-field", field, "--endpoints", cluster.endpoints
     )

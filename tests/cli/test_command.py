@@ -3,75 +3,83 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
 
 import pytest
 
-from .fake_cluster import TOKEN, FakeCluster
+from .nodes import TOKEN, Cluster
 from .running import error_of, run, run_json
 
 
-@pytest.fixture
-def filled(cluster: FakeCluster) -> FakeCluster:
-    for number in range(5):
-        effect = "credit" if number != 3 else "debit"
-        if number == 3:
-            cluster.failing.add("debit")
-        lane = "x" if number % 2 else "y"
-        run("submit", "ledger", effect, "--id", f"op-{number}", "--lane", lane, "--endpoints", cluster.endpoints)
-    return cluster
+@pytest.fixture(scope="module")
+def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Five finished commands, of which op-3 failed. A page of the list looks at two, so it may be short or empty."""
+    with Cluster(tmp_path_factory.mktemp("filled")) as cluster, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("fencepost.raft.node.admin.queries.LIST_SCAN_MAX", 2)
+        for number in range(5):
+            effect, lane = "debit" if number == 3 else "credit", "x" if number % 2 else "y"
+            run("submit", "ledger", effect, "--id", f"op-{number}", "--lane", lane, "--endpoints", cluster.endpoints)
+        yield cluster
 
 
-def ids(cluster: FakeCluster, *more: str) -> list[str]:
+def submitted(cluster: Cluster, operation_id: str) -> str:
+    moment = datetime.fromtimestamp(cluster.get(operation_id)["submitted_ns"] / 1e9, UTC)
+    return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03}Z"
+
+
+def ids(cluster: Cluster, *more: str) -> list[str]:
     code, body = run_json("command", "list", "--endpoints", cluster.endpoints, *more)
     assert code == 0
     return [row["id"] for row in body["items"]]
 
 
-def test_list_follows_pages_and_filters(filled: FakeCluster) -> None:
+def test_list_follows_pages_and_filters(filled: Cluster) -> None:
     assert ids(filled) == [f"op-{number}" for number in range(5)]
     assert ids(filled, "--lane", "x") == ["op-1", "op-3"]
     # The first pages hold nothing that matches; the list goes on.
     assert ids(filled, "--state", "failed") == ["op-3"]
     assert ids(filled, "--resource", "other") == []
-    assert ids(filled, "--after-index", "4") == ["op-3", "op-4"]
+    assert ids(filled, "--after-index", str(filled.get("op-2")["index"])) == ["op-3", "op-4"]
 
 
-def test_list_says_that_there_is_more(filled: FakeCluster) -> None:
+def test_list_says_that_there_is_more(filled: Cluster) -> None:
+    third = filled.get("op-2")["index"]
     result = run("command", "list", "--limit", "3", "--endpoints", filled.endpoints)
-    assert result.stdout.splitlines()[-1] == "more: --after-index 4"
+    assert result.stdout.splitlines()[-1] == f"more: --after-index {third}"
     _, body = run_json("command", "list", "--limit", "3", "--endpoints", filled.endpoints)
-    assert body["next_after_index"] == 4
+    assert body["next_after_index"] == third
     # Rows alone cannot say so themselves.
     for format, lines in (("tsv", 4), ("jsonl", 3)):
         result = run("command", "list", "--limit", "3", "--endpoints", filled.endpoints, "-o", format)
         assert len(result.stdout.splitlines()) == lines
-        assert "more: --after-index 4" in result.stderr
+        assert f"more: --after-index {third}" in result.stderr
 
 
-def test_times_in_tsv_are_for_programs(filled: FakeCluster) -> None:
+def test_times_in_tsv_are_for_programs(filled: Cluster) -> None:
     result = run("command", "list", "--limit", "1", "--endpoints", filled.endpoints, "-o", "tsv")
-    assert "\t2025-10-09T08:53:20.000Z\t" in result.stdout
+    assert f"\t{submitted(filled, 'op-0')}\t" in result.stdout
 
 
-def test_a_cell_is_one_line_and_does_not_speak_to_the_terminal(filled: FakeCluster) -> None:
-    filled.commands["op-3"]["error"] = "first\nsecond \x1b[2J"
-    result = run("command", "show", "op-3", "--endpoints", filled.endpoints)
+def test_a_cell_is_one_line_and_does_not_speak_to_the_terminal(cluster: Cluster) -> None:
+    cluster.add("dead", "op-3", payload={"error": "first\nsecond \x1b[2J"})
+    result = run("command", "show", "op-3", "--endpoints", cluster.endpoints)
     assert r"error      first\nsecond \x1b[2J" in result.stdout
 
 
-def test_show(filled: FakeCluster) -> None:
+def test_show(filled: Cluster) -> None:
     result = run("command", "show", "op-1", "--endpoints", filled.endpoints, "--time", "iso")
     shown = dict(line.split(None, 1) for line in result.stdout.splitlines())
-    assert (shown["state"], shown["token"], shown["submitted"]) == ("succeeded", "1.7", "2025-10-09T08:53:20.000Z")
+    assert (shown["state"], shown["token"], shown["submitted"]) == ("succeeded", "1.1", submitted(filled, "op-1"))
     code, body = run_json("command", "show", "op-1", "--endpoints", filled.endpoints)
     assert (code, body["result"], "history" in body) == (0, {"rows": 1}, False)
 
 
-def test_show_history(filled: FakeCluster) -> None:
+def test_show_history(filled: Cluster) -> None:
     result = run("command", "show", "op-3", "--history", "--endpoints", filled.endpoints, "--time", "iso")
     table = result.stdout.split("\n\n")[1].splitlines()
     assert [line.split()[2:5] for line in table] == [
-        ["STATE", "ATTEMPT", "TOKEN"], ["committed", "-", "-"], ["dispatched", "1", "1.7"], ["failed", "1", "1.7"],
+        ["STATE", "ATTEMPT", "TOKEN"], ["committed", "-", "-"], ["dispatched", "1", "1.1"], ["failed", "1", "1.1"],
     ]  # fmt: skip
     _, body = run_json("command", "show", "op-3", "--history", "--endpoints", filled.endpoints)
     assert [row["token"] for row in body["history"]] == [None, TOKEN, TOKEN]
@@ -79,13 +87,13 @@ def test_show_history(filled: FakeCluster) -> None:
     assert [line.split("\t")[2] for line in tsv.splitlines()] == ["state", "committed", "dispatched", "failed"]
 
 
-def test_an_unknown_id_is_7(cluster: FakeCluster) -> None:
+def test_an_unknown_id_is_7(cluster: Cluster) -> None:
     result = run("command", "show", "nobody", "--endpoints", cluster.endpoints, "-o", "json")
     assert (result.exit_code, error_of(result)["code"]) == (7, "NOT_FOUND")
     assert run("command", "watch", "nobody", "--endpoints", cluster.endpoints).exit_code == 7
 
 
-def test_watch_prints_the_steps_and_ends_with_the_command(filled: FakeCluster) -> None:
+def test_watch_prints_the_steps_and_ends_with_the_command(filled: Cluster) -> None:
     result = run("command", "watch", "op-0", "--endpoints", filled.endpoints, "-o", "jsonl")
     assert result.exit_code == 0
     assert [json.loads(line)["state"] for line in result.stdout.splitlines()] == [
@@ -95,21 +103,23 @@ def test_watch_prints_the_steps_and_ends_with_the_command(filled: FakeCluster) -
     ]
     result = run("command", "watch", "op-3", "--endpoints", filled.endpoints)
     assert result.exit_code == 8
-    assert "command op-3 was committed and is failed: UNIQUE constraint failed" in result.stderr
+    assert "command op-3 was committed and is failed: " in result.stderr
+    assert "NOT NULL constraint failed" in result.stderr
 
 
-def test_watch_gives_up_after_its_timeout(filled: FakeCluster) -> None:
-    filled.commands["op-0"]["state"] = "dispatched"
-    result = run("command", "watch", "op-0", "--endpoints", filled.endpoints, "--timeout", "300ms")
+def test_watch_gives_up_after_its_timeout(cluster: Cluster) -> None:
+    cluster.add("dispatched", "slow")
+    result = run("command", "watch", "slow", "--endpoints", cluster.endpoints, "--timeout", "300ms")
     assert result.exit_code == 8
-    assert "command op-0 is dispatched and did not end in time" in result.stderr
+    assert "command slow is dispatched and did not end in time" in result.stderr
 
 
-def test_watch_continues_when_the_history_is_trimmed(filled):
-    command = filled.commands["op-0"]
+def test_watch_continues_when_the_history_is_trimmed(cluster):
+    cluster.add("succeeded", "long")
+    command = cluster.get("long")
     first, second, last = command["history"]
     answers = [command | {"state": "dispatched", "history": [first, second]}, command | {"history": [first, last]}]
-    filled.nodes["n2"].call_command_get = lambda id: answers.pop(0)
-    result = run("command", "watch", "op-0", "--endpoints", filled.addresses["n2"], "-o", "jsonl")
+    cluster.tap.rewrite["command.get"] = lambda _: answers.pop(0)
+    result = run("command", "watch", "long", "--endpoints", cluster.endpoints, "-o", "jsonl")
     states = [json.loads(line)["state"] for line in result.stdout.splitlines()]
     assert states == ["committed", "dispatched", "succeeded"]

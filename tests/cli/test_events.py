@@ -4,52 +4,61 @@ from __future__ import annotations
 
 import json
 import signal
+from pathlib import Path
 from typing import Any
 
 from fencepost.cli.commands.events import merged
 from fencepost.raft.core.errors import NoEndpoint
 
-from ..waiting import eventually
-from .fake_cluster import START_NS, FakeCluster, unused_address
+from .nodes import THREE, Cluster, unused_address
 from .running import run, run_json, start
 
 
-def happened(number: int, event: str, node: str = "n1", **more: Any) -> dict[str, Any]:
-    row = {"number": number, "time_ns": START_NS + number, "event": event, "node": node, "term": 7, "resource": None}
-    return {**row, **more}
+def test_events_of_the_log_and_of_every_node_in_the_order_of_their_times(tmp_path: Path) -> None:
+    with Cluster(tmp_path, THREE, spare=("n4",)) as cluster:
+        cluster.call("member.add", node="n4", address=cluster.peers["n4"], learner=True)
+        cluster.call("cluster.transfer_leader", target="n1")
+        events = ("cluster", "events", "--endpoints", cluster.endpoints)
+        cluster.until(lambda: len(cluster.nodes["n1"].machine.elections) == 2, "the second election is recorded")
+        cluster.settle()
+        code, body = run_json(*events)
+        assert code == 0
+        times = [row["time_ns"] for row in body["items"]]
+        assert times == sorted(times)
+        said = [(row["event"], row["node"], row["resource"], row["detail"]) for row in body["items"]]
+        expected = [
+            ("activated", "n2", "ledger", "token 1.1"),
+            ("members", "n2", None, "voters n1 n2 n3; learners n4"),
+            ("follows", "n3", None, "n1"),
+        ]
+        assert [each for each in said if each in expected] == expected
+        assert ("activated", "n1", "ledger", "token 1.2") in said
+        elected = [row for row in body["items"] if row["event"] == "elected"]
+        assert [(row["node"], row["term"]) for row in elected] == [("n2", 1), ("n1", 2)]
+        assert all(f"{each['stage']} {each['seconds']:.3f} s" in elected[0]["detail"] for each in elected[0]["stages"])
+        assert run_json(*events, "--last", "2")[1]["items"] == body["items"][-2:]
+        table = run(*events).stdout.splitlines()
+        assert table[0].split() == ["TIME", "EVENT", "NODE", "TERM", "INDEX", "RESOURCE", "DETAIL"]
+        assert len(table) == len(said) + 1
 
 
-def test_events_of_the_log_and_of_every_node_in_the_order_of_their_times(cluster: FakeCluster) -> None:
-    cluster.happened["n1"] = [
-        happened(2, "stopped-leading", reason="quorum lost"),
-        happened(3, "follows", leader="n2"),
-        happened(4, "stale-refused", resource="ledger", times=2),
-    ]
-    cluster.happened["n2"] = [happened(5, "members", "n2", voters=["n1", "n2"], outgoing=[], learners=["n4"])]
-    code, body = run_json("cluster", "events", "--endpoints", cluster.endpoints)
-    assert code == 0
-    said = [(row["event"], row["node"], row["resource"], row["detail"]) for row in body["items"]]
-    assert said == [
-        ("elected", "n2", None, "elect 0.250 s"),
-        ("activated", "n2", "ledger", "token 1.7, 3 taken over, 1 in doubt"),
-        ("stopped-leading", "n1", None, "quorum lost"),
-        ("follows", "n1", None, "n2"),
-        ("stale-refused", "n1", "ledger", "its token was refused 2 times"),
-        ("members", "n2", None, "voters n1 n2; learners n4"),
-    ]
-    assert body["items"][0]["stages"] == [{"stage": "elect", "seconds": 0.25}]
-    _, body = run_json("cluster", "events", "--last", "2", "--endpoints", cluster.endpoints)
-    assert [row["event"] for row in body["items"]] == ["stale-refused", "members"]
-    table = run("cluster", "events", "--endpoints", cluster.endpoints).stdout.splitlines()
-    assert table[0].split() == ["TIME", "EVENT", "NODE", "TERM", "INDEX", "RESOURCE", "DETAIL"]
-    assert len(table) == 7
+def test_refused_tokens_and_commands_taken_over_are_counted(degraded: Cluster) -> None:
+    def troubled(body: dict[str, Any]) -> dict[str, Any]:
+        last = body["happened"][-1]
+        refused = {name: last[name] for name in ("number", "time_ns", "node", "term")}
+        body["happened"] = [refused | {"event": "stale-refused", "resource": "ledger", "times": 2}]
+        body["activations"][0] |= {"returned": 3, "in_doubt": 1}
+        return body
+
+    degraded.tap.rewrite["events"] = troubled
+    details = {row["detail"] for row in run_json("cluster", "events", "--endpoints", degraded.endpoints)[1]["items"]}
+    assert {"its token was refused 2 times", "token 1.1, 3 taken over, 1 in doubt"} <= details
 
 
-def test_who_does_not_answer_is_named() -> None:
-    with FakeCluster(down=("n3",)) as cluster:
-        result = run("cluster", "events", "--endpoints", cluster.endpoints)
-        assert result.exit_code == 0
-        assert f"warning: {cluster.addresses['n3']} does not answer; its events are missing" in result.stderr
+def test_who_does_not_answer_is_named(degraded: Cluster) -> None:
+    result = run("cluster", "events", "--endpoints", degraded.endpoints)
+    assert result.exit_code == 0
+    assert f"warning: {degraded.addresses['n3']} does not answer; its events are missing" in result.stderr
     assert run("cluster", "events", "--endpoints", unused_address()).exit_code == 3
 
 
@@ -70,18 +79,18 @@ def test_an_election_counts_once_with_the_stages_that_came_last() -> None:
     assert set(found) & set(merged({"a": behind})) == set()
 
 
-def test_whoever_follows_is_shown_each_event_once(cluster: FakeCluster) -> None:
-    arguments = ("--interval", "10ms", "--endpoints", cluster.endpoints, "-o", "jsonl")
-    process = start("cluster", "events", "--follow", "--last", "1", *arguments)
-    assert process.stdout is not None
-    assert json.loads(process.stdout.readline())["event"] == "activated"
-    asked = cluster.do(lambda: cluster.asked("n1", "events"))
-    cluster.happened["n1"] = [happened(7, "leads", reason="elected")]
-    first = json.loads(process.stdout.readline())
-    assert (first["kind"], first["event"], first["detail"]) == ("ClusterEvent", "leads", "elected")
-    eventually(lambda: cluster.do(lambda: cluster.asked("n1", "events")) > asked + 3, within_s=20, what="it goes on")
-    cluster.happened["n1"].append(happened(8, "hands-over", target="n3"))
-    assert json.loads(process.stdout.readline())["event"] == "hands-over"
-    process.send_signal(signal.SIGINT)
-    rest, _ = process.communicate(timeout=20)
-    assert (process.returncode, rest) == (130, b"")
+def test_whoever_follows_is_shown_each_event_once(tmp_path: Path) -> None:
+    with Cluster(tmp_path, spare=("n2", "n3")) as cluster:
+        cluster.settle()
+        arguments = ("--interval", "10ms", "--endpoints", cluster.endpoints, "-o", "jsonl")
+        process = start("cluster", "events", "--follow", "--last", "1", *arguments)
+        assert process.stdout is not None
+        assert json.loads(process.stdout.readline())["kind"] == "ClusterEvent"
+        for node, learners in (("n2", "n2"), ("n3", "n2 n3")):
+            cluster.call("member.add", node=node, address=cluster.peers[node], learner=True)
+            assert json.loads(process.stdout.readline())["detail"] == f"voters n1; learners {learners}"
+            cluster.begin_test()
+            cluster.until(lambda: len(cluster.tap.sent("events")) > 3, "it goes on")
+        process.send_signal(signal.SIGINT)
+        rest, _ = process.communicate(timeout=20)
+        assert (process.returncode, rest) == (130, b"")

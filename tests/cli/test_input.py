@@ -149,7 +149,7 @@ def test_a_full_resume_file_does_not_stop_the_run(cluster, tmp_path):
     command = ["sh", "-c", 'ulimit -f 1; exec "$@"', "sh", *PROGRAM, *words]
     settings = environment(PYTHONDONTWRITEBYTECODE="1")
     done = subprocess.run(command, input=lines, text=True, env=settings, capture_output=True, check=True)
-    assert (done.stderr.count("--resume-file"), len(cluster.commands)) == (1, 50)
+    assert (done.stderr.count("--resume-file"), len(cluster.ids())) == (1, 50)
     code, again = run_json(*words, input=lines)
     assert code == 0
     assert 0 < again["resumed"] < 50

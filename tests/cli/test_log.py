@@ -21,7 +21,7 @@ from fencepost.storage.snapshots import FileSnapshotStore
 
 from ..damage import flipped
 from .directories import COMMITTED, START_NS, make_directory
-from .fake_cluster import FakeCluster
+from .nodes import Cluster
 from .running import error_of, run, run_json, start
 
 FIRST = "log/0000000000000001.log"
@@ -108,25 +108,29 @@ def test_the_last_ones_are_shown(folder: Path) -> None:
     assert run_json("log", "tail", "-n", "0", "--data-dir", "n1")[1]["items"] == []
 
 
-def test_a_node_is_asked_for_what_is_committed(cluster: FakeCluster) -> None:
-    """It gives pages of two."""
+def test_a_node_is_asked_for_what_is_committed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencepost.raft.node.admin.log.PAGE_ENTRIES", 2)
+    last = cluster.settle()
     code, body = run_json("log", "tail", "-n", "4", "--endpoints", cluster.endpoints)
     assert code == 0
-    assert [(row["index"], row["committed"]) for row in body["items"]] == [(index, True) for index in (2, 3, 4, 5)]
+    assert [(row["index"], row["committed"]) for row in body["items"]] == [(last + at, True) for at in (-3, -2, -1, 0)]
 
 
-def test_one_entry_with_all_that_is_in_it(folder: Path, cluster: FakeCluster) -> None:
-    for where in (("--data-dir", "n1"), ("--endpoints", cluster.endpoints)):
-        code, body = run_json("log", "get", "3", *where)
+def test_one_entry_with_all_that_is_in_it(cluster: Cluster) -> None:
+    where = ("--endpoints", cluster.endpoints)
+    run("submit", "ledger", "credit", '{"cents": 5}', "--id", "order-1", "--lane", "alice", *where)
+    command = cluster.get("order-1")
+    for source in (where, ("--data-dir", str(cluster.folder / "n1"))):
+        code, body = run_json("log", "get", str(command["index"]), *source)
         assert code == 0
-        assert (body["kind"], body["entry_kind"], body["term"], body["time_ns"]) == ("Entry", "outbox", 3, START_NS + 3)
+        assert (body["kind"], body["entry_kind"], body["term"]) == ("Entry", "outbox", 1)
+        assert body["time_ns"] == command["submitted_ns"]
         assert body["content"] == {
             "type": "command", "id": "order-1", "resource": "ledger", "effect": "credit", "lane": "alice",
             "payload": {"cents": 5},
         }  # fmt: skip
-        result = run("log", "get", "3", *where)
-        assert 'payload    {"cents": 5}' in result.stdout
-        assert run("log", "get", "9", *where).exit_code == 7
+        assert 'payload    {"cents": 5}' in run("log", "get", str(command["index"]), *source).stdout
+        assert run("log", "get", "999", *source).exit_code == 7
 
 
 def test_an_entry_that_is_not_known_to_be_committed_says_so(folder: Path) -> None:

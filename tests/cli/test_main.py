@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,20 +18,21 @@ import pytest
 
 import fencepost.runtime.process
 import fencepost.runtime.proxy.serving
+from fencepost import Command
 from fencepost.cli.app import FencepostCommand, FencepostGroup
 from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.main import fencepost as root
 from fencepost.cli.output import Renderer
 from fencepost.jepsen.crashes.real import live_on
-from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import FencepostError
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.proxy.settings import ProxySettings
 
 from ..runtime.test_config import GOOD, LEDGER
 from ..transport.certificates import Pki
+from . import nodes
 from .directories import make_backup, make_directory
-from .fake_cluster import CLUSTER, FakeCluster, unused_address
+from .nodes import CLUSTER, THREE, Cluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json, start
 
 
@@ -83,10 +85,8 @@ def examples_of(path: tuple[str, ...]) -> list[str]:
 
 
 @pytest.fixture
-def scratch(path, tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> Path:
+def scratch(path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A folder in which the examples find what they name."""
-    endpoints = json.dumps(cluster.endpoints.split(","))
-    (tmp_path / "fencepost.toml").write_text(f'[client]\nendpoints = {endpoints}\ncluster_id = "{CLUSTER}"\n')
     (tmp_path / "n1.toml").write_text(GOOD + LEDGER)
     if "source" in path:
         (tmp_path / "n1.toml").write_text(f'{GOOD}{LEDGER}\n[sources.shop]\nkind = "sqlite"\npath = "shop.db"\n')
@@ -110,9 +110,57 @@ def scratch(path, tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.Monk
         pki.issue("n1")
         pki.issue("admin", "operate")
     monkeypatch.chdir(tmp_path)
-    payload = '{"account": "alice", "cents": 250}'
-    assert run("submit", "ledger", "credit", payload, "--id", "order-1001", "--lane", "alice").exit_code == 0
     return tmp_path
+
+
+DELIVERIES = """
+[resources.deliveries]
+kind = "sqlite"
+path = "deliveries.db"
+schema = "CREATE TABLE IF NOT EXISTS deliveries(id)"
+effects.store.sql = "INSERT INTO deliveries VALUES (:delivery)"
+"""
+ORDER_STATES = {"cancel": "committed", "redrive": "dead", "resolve": "in-doubt", "discard": "dead"}
+"""The state of order-1001 that the examples of a request need."""
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """The cluster of the examples that change neither the members nor the state of order-1001."""
+    with Cluster(tmp_path_factory.mktemp("shop"), THREE, definitions=nodes.LEDGER + DELIVERIES) as cluster:
+        cluster.client.submit(Command("order-1001", "ledger", "credit", "alice", {"account": "alice", "cents": 250}))
+        yield cluster
+
+
+@contextmanager
+def cluster_for(arguments: list[str], shop: Cluster, folder: Path) -> Iterator[Cluster]:
+    """A cluster in the state that an example presumes."""
+    group, verb = [*arguments, ""][:2]
+    if "--dry-run" in arguments:
+        yield shop
+    elif group == "command" and verb in ORDER_STATES:
+        with Cluster(folder, handlers=True) as cluster:
+            cluster.add(ORDER_STATES[verb], "order-1001")
+            yield cluster
+    elif verb == "step-down":
+        with Cluster(folder, definitions="", election_timeout="150ms") as cluster:
+            yield cluster
+    elif verb in ("transfer-leader", "remove"):
+        with Cluster(folder, ("n1", "n2"), leader="n1", definitions="") as cluster:
+            yield cluster
+    elif verb in ("add", "promote"):
+        with Cluster(folder, spare=(node := arguments[2],), definitions="") as cluster:
+            cluster.start(node)
+            if verb == "promote":
+                cluster.call("member.add", node=node, address=cluster.peers[node], learner=True)
+            yield cluster
+    elif group == "token":
+        with Cluster(folder, definitions="") as cluster:
+            if verb == "revoke":
+                run("token", "create", arguments[2], "--role", "read", "--endpoints", cluster.endpoints)
+            yield cluster
+    else:
+        yield shop
 
 
 SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
@@ -127,10 +175,8 @@ SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
     ],
 )
 def test_help_opens_with_two_examples_that_work(
-    path: tuple[str, ...], scratch: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    path: tuple[str, ...], scratch: Path, shop: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if path == ("member", "promote"):
-        cluster.members.configuration = Configuration(("n1", "n2", "n3"), learners=("n4",))
     started: list[NodeConfiguration | ProxySettings] = []
 
     async def run_node(configuration: NodeConfiguration) -> int:
@@ -145,11 +191,16 @@ def test_help_opens_with_two_examples_that_work(
     monkeypatch.setattr(fencepost.runtime.proxy.serving, "run_proxy", run_proxy)
     examples = examples_of(path)
     assert len(examples) == 2
-    for example in examples:
+    for number, example in enumerate(examples):
         program, *arguments = shlex.split(example)
         assert program == "fencepost"
         assert tuple(arguments[: len(path)]) == path
-        result = run(*arguments)
+        with cluster_for(arguments, shop, scratch / f"nodes-{number}") as cluster:
+            endpoints = json.dumps(cluster.endpoints.split(","))
+            (scratch / "fencepost.toml").write_text(f'[client]\nendpoints = {endpoints}\ncluster_id = "{CLUSTER}"\n')
+            if arguments[:2] == ["member", "add"]:
+                arguments[3] = cluster.peers[arguments[2]]
+            result = run(*arguments)
         assert result.exit_code == 0, f"{example}\n{result.stdout}{result.stderr}"
         assert result.stdout or started
 
@@ -227,21 +278,19 @@ def test_an_endpoint_that_was_not_typed_says_where_it_came_from() -> None:
     assert "\n  (endpoints from environment FENCEPOST_ENDPOINTS; --endpoints names others)\n" in result.stderr
 
 
-def test_a_missing_majority_names_the_node_to_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    with FakeCluster(leader="", down=("n2", "n3")) as cluster:
-        (tmp_path / "n2.toml").write_text(GOOD.replace("127.0.0.1:7101", cluster.addresses["n2"]))
-        for command in (("submit", "ledger", "credit"), ("status",)):
-            result = run(*command, "--endpoints", cluster.endpoints, "--timeout", "300ms")
-            assert result.exit_code == 4
-            assert result.stderr.splitlines()[-1] == (
-                "  2 of 3 endpoints do not answer and a majority needs 2. "
-                "Start one:  fencepost node start --config n2.toml"
-            )
+def test_a_missing_majority_names_the_node_to_start(
+    minority: Cluster, leaderless: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(minority.folder)
+    for command in (("submit", "ledger", "credit"), ("status",)):
+        result = run(*command, "--endpoints", minority.endpoints, "--timeout", "300ms")
+        assert result.exit_code == 4
+        assert result.stderr.splitlines()[-1] == (
+            "  2 of 3 endpoints do not answer and a majority needs 2. Start one:  fencepost node start --config n2.toml"
+        )
     # With a majority up the cause is another.
-    with FakeCluster(leader="", down=("n2",)) as cluster:
-        result = run("submit", "ledger", "credit", "--endpoints", cluster.endpoints, "--timeout", "300ms")
-        assert "Start one" not in result.stderr
+    result = run("submit", "ledger", "credit", "--endpoints", leaderless.endpoints, "--timeout", "300ms")
+    assert "Start one" not in result.stderr
 
 
 def test_colour_only_where_it_is_wanted() -> None:

@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 
 from fencepost.cli.commands.member_file import shared_tables
-from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.config_file import load
 
 from ..runtime.test_config import GOOD, LEDGER
-from .fake_cluster import FakeCluster
+from .nodes import Cluster
 from .running import run, run_json
 
 SHARED = (
@@ -26,15 +25,15 @@ def like(tmp_path: Path, text: str = GOOD + SHARED) -> Path:
     return path
 
 
-def config(cluster: FakeCluster, tmp_path: Path, *more: str, node: str = "n4") -> tuple[str, ...]:
+def config(cluster: Cluster, tmp_path: Path, *more: str, node: str = "n4") -> tuple[str, ...]:
     words = ("member", "config", node, "127.0.0.1:7004", "--like", str(tmp_path / "n1.toml"))
     out = () if "--out" in more else ("--out", str(tmp_path / f"{node}.toml"))
     return (*words, *out, *more, "--endpoints", cluster.endpoints)
 
 
-def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(trio: Cluster, tmp_path: Path) -> None:
     other = load(like(tmp_path))
-    result = run(*config(cluster, tmp_path))
+    result = run(*config(trio, tmp_path))
     assert result.exit_code == 0, result.stderr
     path = tmp_path / "n4.toml"
     assert result.stdout.splitlines() == [
@@ -54,41 +53,40 @@ def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(cluster: Fak
     assert path.read_text().endswith("\n" + SHARED), "as it stands, comments included"
 
 
-def test_a_wildcard_address_is_not_handed_out(cluster, tmp_path):
-    cluster.members.configuration = Configuration(("n1",), addresses=(("n1", "[::]:7001"),))
+def test_a_wildcard_address_is_not_handed_out(trio, tmp_path):
+    trio.tap.rewrite["member.list"] = lambda body: body | {"members": [body["members"][0] | {"address": "[::]:7001"}]}
     like(tmp_path, GOOD.replace("127.0.0.1", "0.0.0.0"))
-    assert "no address of n1 is known" in run(*config(cluster, tmp_path)).stderr
+    assert "no address of n1 is known" in run(*config(trio, tmp_path)).stderr
     assert load(tmp_path / "n4.toml").peers == {}
 
 
-def test_the_peers_are_those_of_the_cluster_and_not_of_the_file_s57(cluster: FakeCluster, tmp_path: Path) -> None:
-    cluster.members.configuration = Configuration(("n1", "n2", "n5"), addresses=(("n5", "10.0.0.5:7001"),))
-    like(tmp_path)
-    _, body = run_json(*config(cluster, tmp_path, "--client", "127.0.0.1:8000"))
+def test_the_peers_are_those_of_the_cluster_and_not_of_the_file_s57(trio: Cluster, tmp_path: Path) -> None:
+    like(tmp_path, GOOD.replace("n3 =", "n9 =") + SHARED)
+    _, body = run_json(*config(trio, tmp_path, "--client", "127.0.0.1:8000"))
     assert (body["kind"], body["node"], body["file"]) == ("MemberConfig", "n4", str(tmp_path / "n4.toml"))
     found = load(tmp_path / "n4.toml")
-    assert found.peers == {"n1": "127.0.0.1:7001", "n2": "127.0.0.1:7002", "n5": "10.0.0.5:7001"}
+    assert found.peers == trio.peers
     assert found.node.client == "127.0.0.1:8000"
 
 
-def test_nothing_is_overwritten_and_nobody_gets_a_file_twice(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_nothing_is_overwritten_and_nobody_gets_a_file_twice(trio: Cluster, tmp_path: Path) -> None:
     like(tmp_path)
     (tmp_path / "n4.toml").write_text("mine")
-    result = run(*config(cluster, tmp_path))
+    result = run(*config(trio, tmp_path))
     assert (result.exit_code, "exists; nothing was written" in result.stderr) == (2, True)
     assert (tmp_path / "n4.toml").read_text() == "mine"
-    result = run(*config(cluster, tmp_path, node="n3"))
+    result = run(*config(trio, tmp_path, node="n3"))
     assert (result.exit_code, "n3 is a member already; nothing was written" in result.stderr) == (2, True)
-    for address in ("127.0.0.1:7002", "127.0.0.1:7004"):
-        result = run(*config(cluster, tmp_path, "--client", address, "--out", str(tmp_path / "n6.toml"), node="n6"))
+    for address in (trio.peers["n2"], "127.0.0.1:7004"):
+        result = run(*config(trio, tmp_path, "--client", address, "--out", str(tmp_path / "n6.toml"), node="n6"))
         assert (result.exit_code, address in result.stderr) == (2, True)
     assert not (tmp_path / "n6.toml").exists()
 
 
-def test_a_path_that_leads_elsewhere_is_said(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_a_path_that_leads_elsewhere_is_said(trio: Cluster, tmp_path: Path) -> None:
     """Every node has to reach the same database; a relative path counts from the file."""
     like(tmp_path)
-    result = run(*config(cluster, tmp_path, "--out", str(tmp_path / "elsewhere" / "n4.toml")))
+    result = run(*config(trio, tmp_path, "--out", str(tmp_path / "elsewhere" / "n4.toml")))
     assert result.exit_code == 0
     assert f"warning: resource ledger of the new node is at {tmp_path}/elsewhere/ledger.db" in result.stderr
     assert f"that of the others at {tmp_path}/ledger.db" in result.stderr

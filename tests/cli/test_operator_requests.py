@@ -8,17 +8,18 @@ import pytest
 
 from fencepost.cli.payload import parse_time
 
-from .fake_cluster import FakeCluster
+from .nodes import Cluster
 from .running import error_of, run, run_json
 
 S = 1_000_000_000
 
 
-def test_a_cancel_says_whether_it_is_certain(cluster: FakeCluster) -> None:
+def test_a_cancel_says_whether_it_is_certain(cluster: Cluster) -> None:
+    cluster.add("committed", "a")
     code, body = run_json("command", "cancel", "a", "--note", "ordered twice", "--endpoints", cluster.endpoints)
     assert (code, body["did"], body["definite"], body["state"]) == (0, "cancelled", True, "cancelled")
-    assert (cluster.requests[0]["id"], cluster.requests[0]["note"]) == ("a", "ordered twice")
-    cluster.under_way.add("b")
+    assert cluster.get("a")["history"][-1]["note"].endswith("ordered twice")
+    cluster.add("dispatched", "b")
     result = run("command", "cancel", "b", "--endpoints", cluster.endpoints)
     assert result.exit_code == 0
     assert "requested" in result.stdout
@@ -26,55 +27,63 @@ def test_a_cancel_says_whether_it_is_certain(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "did", "asked"),
+    ("state", "arguments", "did", "asked"),
     [
-        (("redrive", "a"), "redriven", {"not_applied": False}),
-        (("redrive", "a", "--not-applied"), "redriven", {"not_applied": True}),
-        (("discard", "a", "--note", "by hand"), "discarded", {"note": "by hand"}),
-        (("resolve", "a", "--as", "failed", "--note", "looked"), "resolved", {"as": "failed", "note": "looked"}),
+        ("dead", ("redrive", "c"), "redriven", {"not_applied": False}),
+        ("dead", ("redrive", "d", "--not-applied"), "redriven", {"not_applied": True}),
+        ("dead", ("discard", "e", "--note", "by hand"), "discarded", {"note": "by hand"}),
         (
-            ("resolve", "a", "--as", "done", "--note", "looked", "--result", '{"b": 1, "a": 2}'),
+            "in-doubt",
+            ("resolve", "f", "--as", "failed", "--note", "ok"),
+            "resolved",
+            {"as": "failed", "note": "ok"},
+        ),
+        (
+            "in-doubt",
+            ("resolve", "g", "--as", "done", "--note", "ok", "--result", '{"b": 1, "a": 2}'),
             "resolved",
             {"as": "done", "result": '{"a":2,"b":1}'},
         ),
     ],
 )
 def test_a_decision_is_the_leaders_to_carry_out(
-    cluster: FakeCluster, arguments: tuple[str, ...], did: str, asked: dict[str, object]
+    cluster: Cluster, state: str, arguments: tuple[str, ...], did: str, asked: dict[str, object]
 ) -> None:
+    cluster.add(state, arguments[1])
     code, body = run_json("command", *arguments, "--endpoints", cluster.endpoints)
     assert (code, body["did"]) == (0, did)
-    assert asked.items() <= cluster.requests[0].items()
+    (sent,) = cluster.tap.sent(f"command.{arguments[0]}")
+    assert asked.items() <= ({"not_applied": False} | sent).items()
 
 
 @pytest.mark.parametrize("word", ["cancel", "redrive", "discard"])
-def test_what_is_in_another_state_is_6_and_nothing_was_changed(cluster: FakeCluster, word: str) -> None:
-    cluster.final.add("a")
-    result = run("command", word, "a", "--endpoints", cluster.endpoints, "-o", "json")
+def test_what_is_in_another_state_is_6_and_nothing_was_changed(cluster: Cluster, word: str) -> None:
+    cluster.add("succeeded", "over")
+    result = run("command", word, "over", "--endpoints", cluster.endpoints, "-o", "json")
     assert (result.exit_code, error_of(result)["code"], error_of(result)["outcome"]) == (6, "WRONG_STATE", "refused")
 
 
 @pytest.mark.parametrize(
     "arguments", [("--as", "done"), ("--note", "x"), ("--as", "perhaps", "--note", "x")], ids=["note", "as", "word"]
 )
-def test_a_resolution_needs_a_word_and_a_note(cluster: FakeCluster, arguments: tuple[str, ...]) -> None:
+def test_a_resolution_needs_a_word_and_a_note(cluster: Cluster, arguments: tuple[str, ...]) -> None:
     assert run("command", "resolve", "a", *arguments, "--endpoints", cluster.endpoints).exit_code == 2
-    assert not cluster.requests
+    assert not cluster.tap.sent("command.resolve")
 
 
-def test_resources_are_listed_and_claimed(cluster: FakeCluster) -> None:
+def test_resources_are_listed_and_claimed(cluster: Cluster) -> None:
     code, body = run_json("resource", "list", "--endpoints", cluster.endpoints)
-    assert (code, body["kind"], body["items"][0]["name"]) == (0, "ResourceList", "ledger")
+    assert (code, body["kind"], body["items"][1]["name"]) == (0, "ResourceList", "ledger")
     code, body = run_json("resource", "claim", "ledger", "--endpoints", cluster.endpoints)
-    assert (code, body["resource"], body["token"]["term"]) == (0, "ledger", "7")
+    assert (code, body["resource"], body["token"]["term"]) == (0, "ledger", "1")
     assert run("resource", "claim", "nothing", "--endpoints", cluster.endpoints).exit_code == 7
 
 
-def test_a_submission_takes_its_times_along(cluster: FakeCluster) -> None:
+def test_a_submission_takes_its_times_along(cluster: Cluster) -> None:
     before_ns = time.time_ns()
     arguments = ("--not-before", "+10m", "--deadline", "2099-01-01T00:00Z", "--endpoints", cluster.endpoints)
-    assert run("submit", "ledger", "credit", "--id", "a", *arguments).exit_code == 0
-    not_before_ns, deadline_ns = cluster.times["a"]
+    assert run("submit", "ledger", "credit", "--id", "later", "--wait", "committed", *arguments).exit_code == 0
+    not_before_ns, deadline_ns = (cluster.get("later")[key] for key in ("not_before_ns", "deadline_ns"))
     assert before_ns + 600 * S <= not_before_ns <= time.time_ns() + 600 * S
     assert deadline_ns == parse_time("2099-01-01T00:00:00+00:00", 0)
 
@@ -89,10 +98,10 @@ def test_a_submission_takes_its_times_along(cluster: FakeCluster) -> None:
         ("--bulk", "-", "--deadline", "+1h"),
     ],
 )
-def test_a_time_that_is_none_is_2_and_nothing_was_sent(cluster: FakeCluster, arguments: tuple[str, ...]) -> None:
+def test_a_time_that_is_none_is_2_and_nothing_was_sent(cluster: Cluster, arguments: tuple[str, ...]) -> None:
     result = run("submit", "ledger", "credit", *arguments, "--endpoints", cluster.endpoints)
     assert result.exit_code == 2
-    assert not cluster.received
+    assert not cluster.tap.submissions
 
 
 def test_a_moment_is_exact() -> None:

@@ -2,20 +2,20 @@
 
 import asyncio
 import json
+import sqlite3
+from contextlib import closing
 
 import pytest
 
+from fencepost import Command, Wait
+from fencepost.cli.commands import operator_requests
 from fencepost.cli.commands.request_batch import CONCURRENT_LANES, RequestBatch
-from fencepost.raft.core.errors import OutcomeUnknown
-from fencepost.raft.outbox.codec import Command
+from fencepost.raft.core.errors import OutcomeUnknown, WrongState
 
+from .nodes import Cluster
 from .running import error_of, run
 
-
-def add(cluster, state, *ids, effect="credit"):
-    """The lane of each command is the first letter of its id."""
-    for each in ids:
-        cluster.commit(Command(each, "ledger", effect, each[0], b"{}"))["state"] = state
+REQUESTS = [f"command.{verb}" for verb in ("cancel", "redrive", "resolve", "discard")]
 
 
 def command(cluster, *arguments, **options):
@@ -23,25 +23,41 @@ def command(cluster, *arguments, **options):
 
 
 def sent(cluster):
-    return [request["id"] for request in cluster.requests]
+    return [request["id"] for request in cluster.tap.sent(*REQUESTS)]
 
 
-def test_a_refused_redrive_stops_its_lane_and_no_other(cluster):
-    add(cluster, "dead", "a1", "b1", "a2", "b2", "a3", "b3")
-    cluster.final.add("a2")
-    result = command(cluster, "redrive", "--all", "--yes", "-o", "json")
-    assert sorted(sent(cluster), key=lambda each: each[0]) == ["a1", "b1", "b2", "b3"]
+def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
+    fresh.add("dead", "a1", "b1", "a2", "b2", "a3", "b3")
+    # While the question is open, another operator discards a2.
+    monkeypatch.setattr(operator_requests, "confirm", lambda _: fresh.call("command.discard", id="a2"))
+    result = command(fresh, "redrive", "--all", "-o", "json")
+    assert sorted(sent(fresh)[1:], key=lambda each: each[0]) == ["a1", "a2", "b1", "b2", "b3"]
     assert json.loads(result.stdout)["counts"] == {"redriven": 4, "refused": 1, "skipped": 1}
     assert (result.exit_code, error_of(result)["committed"]) == (6, "yes")
 
 
-def test_cancel_goes_backwards_and_filters_what_an_older_node_does_not(cluster):
-    add(cluster, "succeeded", "a0")
-    add(cluster, "committed", "a1", "a2", "a3")
-    add(cluster, "committed", "a4", effect="debit")
-    cluster.commands["a1"]["place"] = 99  # Redriven.
-    assert command(cluster, "cancel", "--effect", "credit", "--yes").exit_code == 0
-    assert sent(cluster) == ["a1", "a3", "a2"]
+def test_cancel_goes_backwards_and_filters_what_an_older_node_does_not(fresh):
+    fresh.add("succeeded", "a0")
+    fresh.add("dead", "a1")
+    fresh.add("dispatched", "a2")
+    for each in ("a3", "a4"):
+        fresh.client.submit(Command(each, "bank", "decline", "a", {}), wait=Wait.COMMITTED)
+    fresh.call("command.redrive", id="a1")  # It moves to the end of the lane.
+    fresh.tap.calls.clear()
+    fresh.tap.ignored |= {"states", "effect"}
+    assert command(fresh, "cancel", "--effect", "decline", "--yes").exit_code == 0
+    assert sent(fresh) == ["a1", "a4", "a3"]
+
+
+@pytest.fixture(scope="module")
+def unsettled(tmp_path_factory):
+    """Requests are recorded and refused, so that the commands stay as they are for the next test."""
+    with Cluster(tmp_path_factory.mktemp("unsettled"), handlers=True) as cluster:
+        cluster.add("dead", "a1", "a2", "a3")
+        cluster.add("in-doubt", "b1")
+        cluster.add("retry-wait", "c1")
+        cluster.add("committed", "d1")
+        yield cluster
 
 
 @pytest.mark.parametrize(
@@ -56,28 +72,31 @@ def test_cancel_goes_backwards_and_filters_what_an_older_node_does_not(cluster):
         (("discard", "a1", "--dry-run"), 0, []),
         (("discard", "b1", "--dry-run"), 6, []),
         (("discard", "--lane", "z"), 0, []),
-        (("discard", "-n", "1", "--after-index", "2", "--yes"), 0, ["a2"]),
-        (("discard", "-Xy", "--note", "x"), 0, ["-Xy"]),
-        (("resolve", "--all", "--as", "done", "--note", "x", "--yes"), 0, ["b1"]),
-        (("resolve", "--state", "retry-wait", "--as", "failed", "--note", "x", "--yes"), 0, ["c1"]),
-        (("resolve", "c1", "--as", "done", "--note", "x", "--dry-run"), 6, []),
-        (("resolve", "--state", "dead", "--as", "done", "--note", "x", "--yes"), 0, ["a1", "a2", "a3"]),
+        (("discard", "-n", "1", "--after-index", "{a1}", "--yes"), 6, ["a2"]),
+        (("discard", "-Xy", "--note", "x"), 6, ["-Xy"]),
+        (("resolve", "--all", "--as", "done", "--note", "x", "--yes"), 6, ["b1"]),
+        (("resolve", "--state", "retry-wait", "--as", "failed", "--note", "x", "--yes"), 6, ["c1"]),
+        (("resolve", "c1", "--as", "done", "--note", "x", "--dry-run"), 0, []),
+        (("resolve", "d1", "--as", "done", "--note", "x", "--dry-run"), 6, []),
+        (("resolve", "--state", "dead", "--as", "done", "--note", "x", "--yes"), 6, ["a1", "a2", "a3"]),
     ],
 )
-def test_only_what_was_selected_and_confirmed_is_sent(cluster, arguments, code, expected):
-    add(cluster, "dead", "a1", "a2", "a3")
-    add(cluster, "in-doubt", "b1")
-    add(cluster, "retry-wait", "c1")
-    assert (command(cluster, *arguments).exit_code, sent(cluster)) == (code, expected)
+def test_only_what_was_selected_and_confirmed_is_sent(unsettled, arguments, code, expected):
+    unsettled.begin_test()
+    unsettled.tap.refused = dict.fromkeys(REQUESTS, WrongState("it stays as it is"))
+    arguments = [each.format(a1=unsettled.get("a1")["index"]) for each in arguments]
+    assert (command(unsettled, *arguments).exit_code, sent(unsettled)) == (code, expected)
 
 
-def test_a_terminal_is_asked_first(cluster, monkeypatch):
+def test_a_terminal_is_asked_first(fresh, monkeypatch):
     monkeypatch.setattr("fencepost.cli.app.at_terminal", lambda: True)
-    add(cluster, "dead", "a1", "a2")
-    assert "Discard 2 commands (2 dead on ledger)?" in command(cluster, "discard", "--all", input="n\n").stderr
-    assert not sent(cluster)
-    assert command(cluster, "discard", "--all", input="y\n").stdout.endswith("2 matched: 2 discarded\n")
-    release = ("resource", "release", "ledger", "--endpoints", cluster.endpoints)
+    fresh.add("dead", "a1", "a2")
+    assert "Discard 2 commands (2 dead on bank)?" in command(fresh, "discard", "--all", input="n\n").stderr
+    assert not sent(fresh)
+    assert command(fresh, "discard", "--all", input="y\n").stdout.endswith("2 matched: 2 discarded\n")
+    with closing(sqlite3.connect(fresh.folder / "ledger.db")) as ledger, ledger:
+        ledger.execute("UPDATE fencepost_fence SET cluster = 'c-old'")
+    release = ("resource", "release", "ledger", "--endpoints", fresh.endpoints)
     assert run(*release, input="y\n").exit_code == 2
     assert "released  yes" in run(*release, input="c-old\n").stdout
 

@@ -17,7 +17,7 @@ from fencepost.storage.disk import RealDisk
 
 from ..damage import flipped
 from .directories import COMMITTED, START_NS, contents_of_entries, make_backup, make_directory, outbox_entries
-from .fake_cluster import CLUSTER, FakeCluster
+from .nodes import CLUSTER, Cluster
 from .running import error_of, run, run_json
 
 
@@ -39,41 +39,48 @@ def contents(path: Path) -> bytes:
 # -- save -------------------------------------------------------------------------------------------
 
 
-def test_the_leader_is_asked_and_all_parts_are_taken(folder: Path, cluster: FakeCluster) -> None:
-    code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", cluster.endpoints)
+def test_the_leader_is_asked_and_all_parts_are_taken(folder: Path, trio: Cluster) -> None:
+    for _ in range(3):  # They stay in the state with their payloads, which makes it larger than one part.
+        run("submit", "ledger", "undefined", f'"{"x" * 500_000}"', "--wait", "committed", "--endpoints", trio.endpoints)
+    last = trio.settle()
+    code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints)
     assert code == 0
-    assert (body["cluster_id"], body["incarnation"], body["node"], body["index"]) == (CLUSTER, 1, "n2", COMMITTED)
+    assert (body["cluster_id"], body["incarnation"], body["node"], body["index"]) == (CLUSTER, 1, "n2", last)
     assert body["configuration"]["voters"] == ["n1", "n2", "n3"]
-    assert contents(folder / "a.snapshot") == b"".join(contents_of_entries())
-    assert cluster.sessions_ended == ["of-n2"]
+    assert contents(folder / "a.snapshot") == state_of(trio)
+    assert len(trio.tap.sent("snapshot.next")) > 1
+    assert [node for node, method, _ in trio.tap.calls if method == "snapshot.end"] == ["n2"]
     assert sorted(path.name for path in folder.iterdir()) == ["a.snapshot"]
 
 
-def test_another_node_may_be_asked(folder: Path, cluster: FakeCluster) -> None:
-    source = cluster.addresses["n3"]
-    code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", cluster.endpoints, "--from", source)
+def state_of(cluster: Cluster) -> bytes:
+    return b"".join(cluster.do(cluster.nodes["n2"].applier.capture))
+
+
+def test_another_node_may_be_asked(folder: Path, trio: Cluster) -> None:
+    source = trio.addresses["n3"]
+    code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints, "--from", source)
     assert (code, body["node"]) == (0, "n3")
 
 
-def test_a_file_that_is_there_is_replaced_only_by_force(folder: Path, cluster: FakeCluster) -> None:
+def test_a_file_that_is_there_is_replaced_only_by_force(folder: Path, trio: Cluster) -> None:
     (folder / "a.snapshot").write_text("mine")
-    save = ("snapshot", "save", "a.snapshot", "--endpoints", cluster.endpoints)
+    save = ("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints)
     result = run(*save)
     assert (result.exit_code, "SNAPSHOT_EXISTS" in result.stderr) == (6, True)
     assert (folder / "a.snapshot").read_text() == "mine"
     assert run(*save, "--force").exit_code == 0
-    assert contents(folder / "a.snapshot") == b"".join(contents_of_entries())
+    assert contents(folder / "a.snapshot") == state_of(trio)
 
 
-def test_a_cluster_without_a_leader_gives_nothing(folder: Path) -> None:
-    with FakeCluster(leader="") as cluster:
-        result = run("snapshot", "save", "a.snapshot", "--endpoints", cluster.endpoints, "--timeout", "300ms")
+def test_a_cluster_without_a_leader_gives_nothing(folder: Path, leaderless: Cluster) -> None:
+    result = run("snapshot", "save", "a.snapshot", "--endpoints", leaderless.endpoints, "--timeout", "300ms")
     assert (result.exit_code, "NO_LEADER" in result.stderr) == (4, True)
     assert list(folder.iterdir()) == []
 
 
-def test_a_folder_that_is_not_there_is_named(folder: Path, cluster: FakeCluster) -> None:
-    result = run("snapshot", "save", "away/a.snapshot", "--endpoints", cluster.endpoints)
+def test_a_folder_that_is_not_there_is_named(folder: Path, trio: Cluster) -> None:
+    result = run("snapshot", "save", "away/a.snapshot", "--endpoints", trio.endpoints)
     assert (result.exit_code, f"{folder}/away" in result.stderr) == (1, True)
 
 

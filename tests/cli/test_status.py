@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,62 +13,64 @@ import pytest
 from fencepost.cli.commands.membership import member_lines
 from fencepost.cli.commands.status import show, summarise
 from fencepost.cli.output import Renderer
-from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import NoEndpoint
-from tests.waiting import eventually
 
-from .fake_cluster import CLUSTER, FakeCluster, unused_address
+from .nodes import CLUSTER, LEDGER, THREE, TOKEN, Cluster, unused_address
 from .running import error_of, run, run_json, start
 
 
-def test_the_table_and_the_json(cluster: FakeCluster) -> None:
-    result = run("status", "--endpoints", cluster.endpoints)
+def test_the_table_and_the_json(trio: Cluster) -> None:
+    result = run("status", "--endpoints", trio.endpoints)
     assert result.exit_code == 0
     lines = result.stdout.splitlines()
     assert lines[0].split()[:5] == ["ENDPOINT", "NODE", "ROLE", "TERM", "LEADER"]
     assert [line.split()[1:5] for line in lines[1:4]] == [
-        ["n1", "follower", "7", "n2"], ["n2", "leader", "7", "n2"], ["n3", "follower", "7", "n2"],
+        ["n1", "follower", "1", "n2"], ["n2", "leader", "1", "n2"], ["n3", "follower", "1", "n2"],
     ]  # fmt: skip
-    assert "ledger:ACTIVE" in lines[2]
-    assert lines[4] == "leader n2 in term 7, confirmed; named by 3 of 3 voters"
-    assert lines[5] == "last election: n2 in term 7: elect 0.250 s"
-    code, body = run_json("status", "--endpoints", cluster.endpoints)
+    assert "ledger:active" in lines[2]
+    assert lines[4] == "leader n2 in term 1, confirmed; named by 3 of 3 voters"
+    assert re.match(r"last election: n2 in term 1: .*elect \d\.\d{3} s", lines[5])
+    code, body = run_json("status", "--endpoints", trio.endpoints)
     assert (code, body["apiVersion"], body["kind"]) == (0, "fencepost/v1", "Status")
     assert body["leader"]["confirmed"] is True
     assert [row["node"] for row in body["nodes"]] == ["n1", "n2", "n3"]
     assert body["warnings"] == []
 
 
-def test_tsv_and_jsonl_have_a_row_a_node(cluster: FakeCluster) -> None:
-    tsv = run("status", "--endpoints", cluster.endpoints, "-o", "tsv").stdout.splitlines()
+def test_tsv_and_jsonl_have_a_row_a_node(trio: Cluster) -> None:
+    tsv = run("status", "--endpoints", trio.endpoints, "-o", "tsv").stdout.splitlines()
     assert [line.split("\t")[1] for line in tsv] == ["node", "n1", "n2", "n3"]
     rows = [
-        json.loads(line) for line in run("-o", "jsonl", "status", "--endpoints", cluster.endpoints).stdout.splitlines()
+        json.loads(line) for line in run("-o", "jsonl", "status", "--endpoints", trio.endpoints).stdout.splitlines()
     ]
     assert [(row["apiVersion"], row["node"]) for row in rows] == [("fencepost/v1", node) for node in ("n1", "n2", "n3")]
 
 
-def test_no_leader_is_4_and_no_endpoint_is_3() -> None:
-    with FakeCluster(leader="", down=("n3",)) as cluster:
-        result = run("status", "--endpoints", cluster.endpoints, "-o", "json")
-        assert result.exit_code == 4
-        assert json.loads(result.stdout)["leader"] is None
-        tried = error_of(result)["tried"]
-        assert tried[0] == f"{cluster.addresses['n1']}  up, follower in term 7"
-        assert "refused" in tried[2]
+def test_no_leader_is_4_and_no_endpoint_is_3(leaderless: Cluster) -> None:
+    result = run("status", "--endpoints", leaderless.endpoints, "-o", "json")
+    assert result.exit_code == 4
+    assert json.loads(result.stdout)["leader"] is None
+    tried = error_of(result)["tried"]
+    assert tried[0] == f"{leaderless.addresses['n1']}  up, follower in term 0"
+    assert "refused" in tried[2]
     result = run("status", "--endpoints", unused_address())
     assert (result.exit_code, "error NO_ENDPOINT: no node could be reached" in result.stderr) == (3, True)
     assert "unreachable" in result.stdout
 
 
-def test_differing_definitions_are_a_warning(cluster: FakeCluster) -> None:
-    cluster.nodes["n3"].digest = "d2"
-    result = run("status", "--endpoints", cluster.endpoints)
-    assert result.exit_code == 0
-    assert "warning: the nodes' resource and effect definitions differ: n1, n2 d1; n3 d2\n" in result.stderr
-    for output in ("table", "json"):
-        quiet = run("status", "--endpoints", cluster.endpoints, "-q", "-o", output)
-        assert "definitions differ" in quiet.stderr, "a warning is no notice"
+def test_differing_definitions_are_a_warning(tmp_path: Path) -> None:
+    with Cluster(tmp_path, THREE, down=("n3",)) as cluster:
+        file = tmp_path / "n3.toml"
+        file.write_text(file.read_text().replace("VALUES (1)", "VALUES (2)"))
+        cluster.start("n3")
+        result = run("status", "--endpoints", cluster.endpoints)
+        assert result.exit_code == 0
+        assert re.search(
+            r"warning: the nodes' resource and effect definitions differ: n1, n2 \w+; n3 \w+\n", result.stderr
+        )
+        for output in ("table", "json"):
+            quiet = run("status", "--endpoints", cluster.endpoints, "-q", "-o", output)
+            assert "definitions differ" in quiet.stderr, "a warning is no notice"
 
 
 def node(name: str, role: str, term: int, leader: str, **more: Any) -> dict[str, Any]:
@@ -142,25 +146,27 @@ def test_what_a_node_is_beside_its_role() -> None:
     assert summarise({"n5:1": node("n5", "follower", 0, "", voters=[])})["nodes"][0]["part"] == "waiting"
 
 
-def test_who_is_sent_a_snapshot_and_who_was_not_asked(cluster: FakeCluster) -> None:
-    cluster.snapshot_index = 1200
+def test_who_is_sent_a_snapshot_and_who_was_not_asked(trio: Cluster) -> None:
     snapshot = {"last_index": 1200, "size_bytes": 4_000_000, "received_bytes": 1_000_000}
-    cluster.members.configuration = Configuration(("n1", "n2", "n3"), learners=("n4",))
-    cluster.links = {
-        "n1": {"client_address": cluster.addresses["n1"], "snapshot": None},
-        "n4": {"client_address": "127.0.0.1:1", "snapshot": snapshot},
-    }
-    result = run("status", "--endpoints", cluster.endpoints)
+    absent = unused_address()
+
+    def sending(status: dict[str, Any]) -> dict[str, Any]:
+        if status["role"] == "leader":
+            status["peers"]["n4"] = status["peers"]["n1"] | {"client_address": absent, "snapshot": snapshot}
+        return status | {"snapshot_index": 1200, "learners": ["n4"]}
+
+    trio.tap.rewrite["status"] = sending
+    result = run("status", "--endpoints", trio.endpoints)
     lines = result.stdout.splitlines()
     assert [line.split()[7] for line in lines[:4]] == ["SNAPSHOT", "1200", "1200", "1200"]
     assert lines[2].endswith("n4 is being sent a snapshot of 4,000,000 bytes: 25%")
     assert lines[5] == "learners, which do not vote: n4"
-    assert "n4 is a member, and its address 127.0.0.1:1 is not among the endpoints" in result.stderr
-    _, body = run_json("status", "--endpoints", cluster.endpoints)
+    assert f"n4 is a member, and its address {absent} is not among the endpoints" in result.stderr
+    _, body = run_json("status", "--endpoints", trio.endpoints)
     assert body["nodes"][0]["snapshot_index"] == 1200
     assert body["nodes"][1]["peers"]["n4"]["snapshot"] == snapshot
     # Whoever was asked and did not answer is listed anyway.
-    away = f"{cluster.endpoints},127.0.0.1:1"
+    away = f"{trio.endpoints},{absent}"
     assert "not among the endpoints" not in run("status", "--endpoints", away).stderr
 
 
@@ -230,16 +236,18 @@ def test_nodes_that_wait_for_different_times_are_a_warning_s49() -> None:
     ]
 
 
-def test_an_unconfirmed_leader_is_labelled() -> None:
-    with FakeCluster(down=("n1", "n3")) as cluster:
-        result = run("status", "--endpoints", cluster.endpoints)
+def test_an_unconfirmed_leader_is_labelled(trio: Cluster) -> None:
+    """Its followers are cut off and its lease has run out, but it has not stepped down yet."""
+    trio.tap.frozen |= {"n1", "n3"}
+    trio.tap.rewrite["status"] = lambda status: status | {"confirmed": False}
+    result = run("status", "--endpoints", trio.endpoints, "--timeout", "500ms")
     assert result.exit_code == 0
-    assert "leader n2 in term 7, UNCONFIRMED: named by 1 of 3 voters" in result.stdout
+    assert "leader n2 in term 1, UNCONFIRMED: named by 1 of 3 voters" in result.stdout
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_watch_goes_on_until_a_signal(cluster: FakeCluster, number: int, code: int) -> None:
-    process = start("status", "--watch", "--interval", "10ms", "--endpoints", cluster.endpoints, "-o", "jsonl")
+def test_watch_goes_on_until_a_signal(trio: Cluster, number: int, code: int) -> None:
+    process = start("status", "--watch", "--interval", "10ms", "--endpoints", trio.endpoints, "-o", "jsonl")
     assert process.stdout is not None
     seen = [json.loads(process.stdout.readline())["node"] for _ in range(7)]
     assert seen == ["n1", "n2", "n3"] * 2 + ["n1"]
@@ -248,8 +256,8 @@ def test_watch_goes_on_until_a_signal(cluster: FakeCluster, number: int, code: i
     assert process.returncode == code
 
 
-def test_watch_ends_quietly_when_its_reader_has_gone(cluster: FakeCluster) -> None:
-    process = start("status", "--watch", "--interval", "10ms", "--endpoints", cluster.endpoints, "-o", "tsv")
+def test_watch_ends_quietly_when_its_reader_has_gone(trio: Cluster) -> None:
+    process = start("status", "--watch", "--interval", "10ms", "--endpoints", trio.endpoints, "-o", "tsv")
     assert process.stdout is not None
     assert process.stderr is not None
     process.stdout.readline()
@@ -259,67 +267,65 @@ def test_watch_ends_quietly_when_its_reader_has_gone(cluster: FakeCluster) -> No
     assert process.communicate(timeout=20)[1] == b""
 
 
-def test_wait_for_leader_ready_and_applied(cluster: FakeCluster) -> None:
-    code, body = run_json("wait", "--for", "leader", "--endpoints", cluster.endpoints)
-    assert (code, body["found"]) == (0, "leader n2 in term 7, confirmed")
-    code, body = run_json("wait", "--for", "ready", "--endpoints", cluster.endpoints)
-    assert (code, body["found"]) == (0, "leader n2 in term 7; ledger:ACTIVE")
-    code, body = run_json("wait", "--for", "applied=1", "--endpoints", cluster.endpoints)
-    assert (code, body["found"]) == (0, "applied n1:1, n2:1, n3:1")
-    result = run("wait", "--for", "applied=2", "--endpoints", cluster.endpoints, "--timeout", "300ms")
+def test_wait_for_leader_ready_and_applied(trio: Cluster) -> None:
+    code, body = run_json("wait", "--for", "leader", "--endpoints", trio.endpoints)
+    assert (code, body["found"]) == (0, "leader n2 in term 1, confirmed")
+    code, body = run_json("wait", "--for", "ready", "--endpoints", trio.endpoints)
+    assert (code, body["found"]) == (0, "leader n2 in term 1; ledger:active")
+    at = trio.settle()
+    code, body = run_json("wait", "--for", f"applied={at}", "--endpoints", trio.endpoints)
+    assert (code, body["found"]) == (0, f"applied n1:{at}, n2:{at}, n3:{at}")
+    result = run("wait", "--for", f"applied={at + 1}", "--endpoints", trio.endpoints, "--timeout", "300ms")
     assert result.exit_code == 8
-    assert "applied=2 did not hold in time; applied n1:1, n2:1, n3:1" in result.stderr
+    assert f"applied={at + 1} did not hold in time; applied n1:{at}, n2:{at}, n3:{at}" in result.stderr
 
 
-def test_wait_for_applied_does_not_wait_for_whoever_was_removed(cluster: FakeCluster) -> None:
-    cluster.do(lambda: setattr(cluster, "index", 9))
-    cluster.members.configuration = Configuration(("n1", "n2"), learners=("n3",))
-    cluster.lagging["n3"] = 3
-    wait = ("wait", "--for", "applied=9", "--endpoints", cluster.endpoints, "--timeout", "300ms")
-    result = run(*wait)
-    assert (result.exit_code, "applied n1:9, n2:9, n3:3" in result.stderr) == (8, True), "a learner counts"
-    cluster.members.configuration = Configuration(("n1", "n2"), retired=("n3",))
-    assert run_json(*wait)[1]["found"] == "applied n1:9, n2:9"
+def test_wait_for_applied_waits_for_a_learner_but_not_for_a_removed_node(tmp_path: Path) -> None:
+    with Cluster(tmp_path, spare=("n2",), definitions="") as cluster:
+        cluster.start("n2")
+        cluster.call("member.add", node="n2", address=cluster.peers["n2"], learner=True)
+        cluster.until(lambda: cluster.nodes["n2"].loop.raft.configuration.members, "n2 has joined")
+        at = cluster.settle()
+        cluster.tap.rewrite["status"] = lambda each: each | {"applied_index": 1} if each["node_id"] == "n2" else each
+        wait = ("wait", "--for", f"applied={at}", "--endpoints", ",".join(cluster.addresses.values()))
+        result = run(*wait, "--timeout", "300ms")
+        assert (result.exit_code, f"applied n1:{at}, n2:1" in result.stderr) == (8, True)
+        removed = cluster.call("member.remove", node="n2")
+        assert run_json(*wait)[1]["found"] == f"applied n1:{removed['index']}"
 
 
-def test_wait_says_what_keeps_a_resource_from_being_active(cluster: FakeCluster) -> None:
-    cluster.trouble = "no module named mail"
-    wait = ("wait", "--for", "ready", "--endpoints", cluster.endpoints)
-    _, body = run_json(*wait)
-    assert body["found"] == "leader n2 in term 7; ledger:ACTIVE", "trouble that is over is no reason"
-    cluster.activation = "FENCING"
-    result = run(*wait, "--timeout", "300ms")
-    assert result.exit_code == 8
-    assert "leader n2 in term 7; ledger:FENCING (no module named mail)" in result.stderr
+def test_wait_says_what_keeps_a_resource_from_being_active_and_sees_it_end(tmp_path: Path) -> None:
+    with Cluster(tmp_path, definitions=LEDGER.replace("ledger.db", "later/ledger.db")) as cluster:
+        wait = ("wait", "--for", "ready", "--endpoints", cluster.endpoints)
+        result = run(*wait, "--timeout", "300ms")
+        assert result.exit_code == 8
+        assert re.search(r"leader n1 in term 1; ledger:fencing \(.*later.*\)", result.stderr), result.stderr
+        cluster.begin_test()
+        process = start(*wait, "-o", "json")
+        cluster.until(lambda: len(cluster.tap.sent("status")) >= 2, "it is polling")
+        assert process.poll() is None
+        (tmp_path / "later").mkdir()
+        found = json.loads(process.communicate(timeout=60)[0])["found"]
+        assert (process.returncode, found) == (0, "leader n1 in term 1; ledger:active"), "past trouble is not shown"
 
 
-def test_wait_sees_readiness_come(cluster: FakeCluster) -> None:
-    cluster.activation = "FENCING"
-    process = start("wait", "--for", "ready", "--endpoints", cluster.endpoints, "-o", "json")
-    eventually(lambda: cluster.do(lambda: cluster.asked("n2", "status") >= 2), within_s=20, what="it is polling")
-    assert process.poll() is None
-    cluster.activation = "ACTIVE"
-    process.communicate(timeout=20)
-    assert process.returncode == 0
-
-
-def test_a_frozen_node_does_not_eat_the_time(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_frozen_node_does_not_eat_the_time(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fencepost.cli.commands.wait.STATUS_TIMEOUT_S", 0.2)
-    cluster.frozen.add("n3")
-    code, body = run_json("wait", "--for", "ready", "--endpoints", cluster.endpoints, "--timeout", "60s")
-    assert (code, body["found"]) == (0, "leader n2 in term 7; ledger:ACTIVE")
-    result = run("status", "--endpoints", cluster.endpoints, "--timeout", "200ms")
+    trio.tap.frozen.add("n3")
+    code, body = run_json("wait", "--for", "ready", "--endpoints", trio.endpoints, "--timeout", "60s")
+    assert (code, body["found"]) == (0, "leader n2 in term 1; ledger:active")
+    result = run("status", "--endpoints", trio.endpoints, "--timeout", "200ms")
     assert result.exit_code == 0
     assert result.stdout.splitlines()[3].endswith("no answer within 0.2 s")
 
 
-def test_wait_for_a_command(cluster: FakeCluster) -> None:
-    wait = ("--endpoints", cluster.endpoints, "--timeout", "300ms")
+def test_wait_for_a_command(trio: Cluster) -> None:
+    wait = ("--endpoints", trio.endpoints, "--timeout", "300ms")
     assert run("wait", "--for", "command=a:b:done", *wait).exit_code == 8
-    run("submit", "ledger", "credit", "--id", "a:b", "--endpoints", cluster.endpoints)
+    run("submit", "ledger", "credit", "--id", "a:b", "--endpoints", trio.endpoints)
     assert run("wait", "--for", "command=a:b:done", *wait).exit_code == 0
     assert run("wait", "--for", "command=a:b:succeeded", *wait).exit_code == 0
-    result = run("wait", "--for", "command=a:b:dead", "--endpoints", cluster.endpoints, "--timeout", "60s")
+    result = run("wait", "--for", "command=a:b:dead", "--endpoints", trio.endpoints, "--timeout", "60s")
     assert result.exit_code == 8
     assert "command=a:b:dead can no longer hold; command a:b is succeeded" in result.stderr
 
@@ -330,9 +336,8 @@ def test_wait_for_a_state_that_is_none() -> None:
     assert "no state 'succeded'; did you mean 'succeeded'?" in result.stderr
 
 
-def test_wait_without_a_leader_or_endpoint() -> None:
-    with FakeCluster(leader="") as cluster:
-        assert run("wait", "--for", "leader", "--endpoints", cluster.endpoints, "--timeout", "300ms").exit_code == 4
+def test_wait_without_a_leader_or_endpoint(leaderless: Cluster) -> None:
+    assert run("wait", "--for", "leader", "--endpoints", leaderless.endpoints, "--timeout", "300ms").exit_code == 4
     assert run("wait", "--for", "ready", "--endpoints", unused_address(), "--timeout", "300ms").exit_code == 3
 
 
@@ -342,15 +347,16 @@ def test_wait_for_something_else_is_usage(text: str) -> None:
     assert (result.exit_code, "write leader, ready, node=ID:caught-up, applied=N" in result.stderr) == (2, True)
 
 
-def test_resource_fences(cluster: FakeCluster) -> None:
-    result = run("resource", "fences", "--endpoints", cluster.endpoints)
-    assert result.stdout.splitlines()[1].split() == ["ledger", "sqlite", "fenced", "1.7", "n2/i/1", "ACTIVE", "-"]
-    _, body = run_json("resource", "fences", "--endpoints", cluster.endpoints)
-    assert body["items"][0]["token"] == {"incarnation": "1", "term": "7"}
+def test_resource_fences(trio: Cluster) -> None:
+    holder = trio.nodes["n2"].effects.holder
+    result = run("resource", "fences", "--endpoints", trio.endpoints)
+    assert result.stdout.splitlines()[1].split() == ["ledger", "sqlite", "fenced", "1.1", holder, "active", "-"]
+    _, body = run_json("resource", "fences", "--endpoints", trio.endpoints)
+    assert body["items"][0]["token"] == TOKEN
 
 
-def test_status_warns_of_clock_skew_and_a_lowered_guarantee(cluster):
-    answers = {node: each.call_status() for node, each in cluster.nodes.items()}
+def test_status_warns_of_clock_skew_and_a_lowered_guarantee(trio):
+    answers = {"n2": trio.call("status") | {"peers": {}}}
     answers["n2"]["clock"] = {"skew_s": {"n1": 40 * 86_400, "n2": 0, "n3": -9}, "skewed": ["n1", "n3"], "ahead_s": 7200}
     answers["n2"]["resources"]["ledger"] |= {"guarantee": "keyed", "guarantee_reason": "appendonly is off"}
     assert summarise(answers)["warnings"] == [
@@ -361,9 +367,6 @@ def test_status_warns_of_clock_skew_and_a_lowered_guarantee(cluster):
     ]
 
 
-def test_wait_for_applied_fails_cleanly_if_no_endpoint_is_a_member(cluster):
-    status = cluster.nodes["n1"].call_status() | {"voters": ["n2", "n3"]}
-    cluster.nodes["n1"].call_status = lambda: status
-    assert (
-        run("wait", "--for", "applied=1", "--endpoints", cluster.addresses["n1"], "--timeout", "300ms").exit_code == 8
-    )
+def test_wait_for_applied_fails_cleanly_if_no_endpoint_is_a_member(trio):
+    trio.tap.rewrite["status"] = lambda status: status | {"voters": ["n2", "n3"]}
+    assert run("wait", "--for", "applied=1", "--endpoints", trio.addresses["n1"], "--timeout", "300ms").exit_code == 8

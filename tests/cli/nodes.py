@@ -1,0 +1,298 @@
+"""Real nodes on a thread of the test process, with a tap on their client ports."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+import threading
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import uvloop
+
+from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.raft.effects.policy import RetryPolicy
+from fencepost.raft.outbox.codec import decode_submission
+from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.runtime.cluster_files import client_address, node_tables
+from fencepost.runtime.config_file import load
+from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.parts import Parts
+
+CLUSTER = "c-test"
+THREE = ("n1", "n2", "n3")
+TOKEN = {"incarnation": "1", "term": "1"}
+"""The token of the first leader."""
+
+LEDGER = """
+[resources.ledger]
+kind = "sqlite"
+path = "ledger.db"
+schema = "CREATE TABLE IF NOT EXISTS entries(cents NOT NULL)"
+effects.credit.sql = "INSERT INTO entries VALUES (1)"
+effects.debit.sql = "INSERT INTO entries VALUES (NULL)"
+"""
+"""A credit succeeds and a debit fails, whatever the payload."""
+
+_DAY_NS = 86_400 * 10**9
+_RECIPES = {
+    "committed": ("bank", "pay"),
+    "dispatched": ("bank", "pay"),
+    "succeeded": ("bank", "pay"),
+    "dead": ("bank", "decline"),
+    "in-doubt": ("bank", "crash"),
+    "retry-wait": ("mail", "crash"),
+}
+
+
+class Cluster:
+    """A context manager. The leader is elected by the test, and keeps its place however slow the machine is.
+
+    With ``handlers`` there are two more resources, ``bank`` and ``mail``, on which :meth:`add` brings a command into
+    any state. ``spare`` nodes get addresses and a file, and wait to be added once they are started.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        voters: tuple[str, ...] = ("n1",),
+        *,
+        leader: str | None = None,
+        down: Iterable[str] = (),
+        spare: tuple[str, ...] = (),
+        definitions: str = LEDGER,
+        handlers: bool = False,
+        election_timeout: str = "60s",
+    ) -> None:
+        self.folder = folder
+        self.nodes: dict[str, ComposedNode] = {}
+        self.tap = Tap()
+        self.held: set[str] = set()
+        """Ids whose effect at the bank does not return while they are listed here."""
+        self._leader = voters[len(voters) // 2] if leader is None else leader
+        self._up = [name for name in voters if name not in down]
+        self._handlers = handlers
+        self._began_at = 0
+        self._stack = ExitStack()
+        self.peers = free_peer_addresses((*voters, *spare), random.Random(), reserved=self._stack)
+        self.addresses = {name: client_address(peer) for name, peer in self.peers.items()}
+        self.endpoints = ",".join(self.addresses[name] for name in voters)
+        folder.mkdir(exist_ok=True)
+        known = {name: self.peers[name] for name in voters}
+        for name, peer in self.peers.items():
+            own = node_tables(CLUSTER, name, peer, self.addresses[name], known, join=name in spare)
+            timing = f'[raft]\nheartbeat = "50ms"\nelection_timeout = "{election_timeout}"\n'
+            (folder / f"{name}.toml").write_text(own + timing + definitions)
+
+    def __enter__(self) -> Cluster:
+        with self._stack as stack:
+            self._loop = uvloop.new_event_loop()
+            stack.callback(self._loop.close)
+            thread = threading.Thread(target=self._loop.run_forever, name="nodes")
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(self._loop.call_soon_threadsafe, self._loop.stop)
+            stack.callback(lambda: self._run(self._loop.shutdown_default_executor()))
+            stack.callback(lambda: self.stop(*self.nodes))
+            stack.callback(self.held.clear)
+            self.client = stack.enter_context(SyncClient(self.endpoints.split(",")))
+            self.start(*self._up)
+            if self._leader:
+                self._elect(self.nodes[self._leader])
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def begin_test(self) -> None:
+        """Forget what an earlier test did to a shared cluster. Its commands stay, but :meth:`ids` omits them."""
+        self.do(self.tap.__init__)
+        if self._leader:
+            self._began_at = self.nodes[self._leader].loop.raft.log.last_index
+
+    def _run(self, work: Coroutine[Any, Any, Any]) -> Any:
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(timeout=60)
+
+    def do(self, action: Callable[[], Any]) -> Any:
+        """Run ``action`` on the nodes' thread."""
+
+        async def act() -> Any:
+            return action()
+
+        return self._run(act())
+
+    def until(self, holds: Callable[[], Any], what: str) -> None:
+        async def poll() -> None:
+            deadline = self._loop.time() + 30
+            while not holds():
+                assert self._loop.time() < deadline, f"not within 30 s: {what}"
+                await asyncio.sleep(0.002)
+
+        self._run(poll())
+
+    def start(self, *names: str) -> None:
+        async def start(name: str) -> None:
+            parts = self._parts() if self._handlers else None
+            node = self.nodes[name] = ComposedNode(load(self.folder / f"{name}.toml"), parts=parts)
+            handler = node.gate.handler
+            node.gate.handler = lambda *caller: _Tapped(self.tap, name, handler(*caller))
+            await node.start()
+
+        for name in names:
+            self._run(start(name))
+
+    def stop(self, *names: str) -> None:
+        for name in names:
+            self._run(self.nodes.pop(name).close())
+
+    def _elect(self, node: ComposedNode) -> None:
+        others = [name for name in self.nodes if name != self._leader]
+        self.until(lambda: all(node.transport.links()[name].connected for name in others), "the nodes are connected")
+        self.do(node.loop.campaign)
+
+        def claimed() -> bool:
+            resources = node.effects.status().values()
+            return node.effects.acting and all(r["activation"] == "active" or r["last_error"] for r in resources)
+
+        self.until(claimed, "the leader has claimed its resources")
+        if others:
+            self.settle()
+
+    def settle(self) -> int:
+        """Wait until every running member has applied the whole log. Returns its last index."""
+        loops = [node.loop for node in self.nodes.values() if node.loop.raft.configuration.members]
+
+        def last() -> int:
+            return max(loop.raft.log.last_index for loop in loops)
+
+        self.until(lambda: all(loop.applier.last_applied == last() for loop in loops), "all is applied")
+        return last()
+
+    def _parts(self) -> Parts:
+        async def pay(context: Any, payload: Any) -> None:
+            while context.operation_id in self.held:  # noqa: ASYNC110 - another thread changes it
+                await asyncio.sleep(0.002)
+
+        async def decline(context: Any, payload: Any) -> None:
+            raise Retryable(payload.get("error", "declined"))
+
+        async def crash(context: Any, payload: Any) -> None:
+            raise ConnectionResetError("no answer")
+
+        effects = {handler.__name__: PythonEffect(handler) for handler in (pay, decline, crash)}
+        return Parts(
+            resources={
+                "bank": PythonResource("bank", effects, guarantee=Guarantee.NAKED, allow_duplicates=True),
+                "mail": PythonResource("mail", effects, guarantee=Guarantee.KEYED, horizon_ns=0),
+            },
+            retry_policies={
+                "bank": RetryPolicy(max_attempts=1),
+                "mail": RetryPolicy(backoff_ns=1000 * _DAY_NS, backoff_max_ns=1000 * _DAY_NS),
+            },
+        )
+
+    def call(self, method: str, **parameters: Any) -> Any:
+        """The leader's reply, as it is on the wire."""
+        return self.client.call(method, parameters, leader=True)
+
+    def get(self, operation_id: str) -> dict[str, Any]:
+        return self.call("command.get", id=operation_id)
+
+    def ids(self, **filters: str) -> list[str]:
+        """The commands that this test committed, in log order."""
+        page = self.call("command.list", limit=1000, after_index=self._began_at, **filters)
+        return [row["id"] for row in page["commands"]]
+
+    def add(self, state: str, *ids: str, payload: Any = None) -> None:
+        """Submit commands and wait until they are in ``state``. The lane of each is the first letter of its id."""
+        not_before_ns = 50_000 * _DAY_NS if state == "committed" else 0
+        self.held.update(ids if state == "dispatched" else ())
+        for each in ids:
+            command = Command(each, *_RECIPES[state], each[0], payload or {}, not_before_ns)
+            self.client.submit(command, wait=Wait.COMMITTED)
+        for each in ids:
+            self.wait_for(each, state)
+
+    def wait_for(self, operation_id: str, state: str) -> None:
+        operations = self.nodes[self._leader].machine.operations
+        self.until(lambda: getattr(operations.get(operation_id), "state", None) == state, f"{operation_id} is {state}")
+
+
+class Tap:
+    """What clients sent to the nodes, and the faults between them."""
+
+    def __init__(self) -> None:
+        self.submissions: list[tuple[str, int]] = []
+        """The id and the :class:`Wait` of each."""
+        self.calls: list[tuple[str, str, dict[str, Any]]] = []
+        """The node, method and parameters of each."""
+        self.turned_away: dict[str, list[tuple[AnswerStatus, str]]] = {}
+        """By id, the status and code with which its next submissions are answered."""
+        self.unanswered: set[str] = set()
+        """Ids that reach the node, whose answers are lost."""
+        self.frozen: set[str] = set()
+        """Nodes that answer no call."""
+        self.refused: dict[str, FencepostError] = {}
+        """By method, an error that a node would give only after a long wait."""
+        self.ignored: set[str] = set()
+        """Parameters that the nodes do not see, as if they were of an older version."""
+        self.rewrite: dict[str, Callable[[Any], Any]] = {}
+        """By method, an edit of the reply, for states that last only a moment on a real node."""
+
+    def sent(self, *methods: str) -> list[dict[str, Any]]:
+        return [parameters for _, method, parameters in self.calls if method in methods]
+
+
+class _Tapped:
+    """A ``RequestHandler`` in front of a node's own."""
+
+    def __init__(self, tap: Tap, node: str, handler: Any) -> None:
+        self._tap, self._node, self._handler = tap, node, handler
+        self.propose, self.closed = handler.propose, handler.closed
+
+    def submit(self, connection: Any, requests: list[Any]) -> None:
+        for request in requests:
+            operation_id = decode_submission(request.data).operation_id
+            self._tap.submissions.append((operation_id, request.wait))
+            if answers := self._tap.turned_away.get(operation_id):
+                status, code = answers.pop(0)
+                connection.answer([Answer(request.request_id, int(status), 0, 0, False, "", b"", code, "")])
+            else:
+                lost = operation_id in self._tap.unanswered
+                self._handler.submit(_Edited(connection) if lost else connection, [request])
+
+    def call(self, connection: Any, request_id: int, method: str, parameters: dict[str, Any]) -> None:
+        tap = self._tap
+        tap.calls.append((self._node, method, parameters))
+        if method in tap.refused:
+            connection.reply_error(request_id, tap.refused[method])
+        elif self._node not in tap.frozen:
+            seen = {key: value for key, value in parameters.items() if key not in tap.ignored}
+            edit = tap.rewrite.get(method)
+            self._handler.call(_Edited(connection, edit) if edit else connection, request_id, method, seen)
+
+
+class _Edited:
+    """A connection that loses the answers to submissions, and edits replies."""
+
+    def __init__(self, connection: Any, edit: Any = None) -> None:
+        self._connection, self._edit = connection, edit
+        self.reply_error = connection.reply_error
+
+    def answer(self, answers: list[Answer]) -> None:
+        pass
+
+    def reply(self, request_id: int, body: Any) -> None:
+        self._connection.reply(request_id, self._edit(body))
+
+
+def unused_address() -> str:
+    """An address on which nothing listens."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"
