@@ -65,7 +65,7 @@ class Session:
 
     def __init__(self, settings: ClientSettings) -> None:
         self.settings = settings
-        self._credentials = cache(settings.credentials)  # The token file may be a pipe.
+        self.credentials = cache(settings.credentials)  # The token file may be a pipe.
         self.render = Renderer(
             format=settings.output, color=settings.color, time_style=settings.time, quiet=settings.quiet
         )
@@ -77,7 +77,7 @@ class Session:
         return Client(
             self.settings.endpoints,
             cluster_id=self.settings.cluster_id,
-            credentials=self._credentials(),
+            credentials=self.credentials(),
             timeout_s=self.settings.timeout_s(timeout_s),
         )
 

@@ -53,10 +53,10 @@ from ..storage.log_store import FileLogStore
 from ..storage.recovery import Window
 from ..storage.room import DEFAULT_LOW_BYTES
 from ..storage.snapshots import KEPT, FileSnapshotStore, check_log_follows
-from ..transport.address import dialable
 from ..transport.handshake import LocalNode
 from ..transport.peer_link import LinkStatus
-from .peer_addresses import PeerAddresses
+from ..transport.peers import Sighting
+from .peer_addresses import AddressRecorder, PeerAddresses
 from .sources.coordinator import Source, SourceCoordinator
 
 _LOG = get_logger("fencepost")
@@ -71,7 +71,11 @@ HAND_OVER_TIMEOUT_S = 1.5
 class PeerNetwork(Transport, Protocol):
     """What a node needs of :class:`~fencepost.transport.peers.PeerTransport`."""
 
-    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None: ...
+    def set_peers(
+        self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: Mapping[str, str]
+    ) -> None: ...
+
+    def sightings(self) -> dict[str, Sighting]: ...
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None: ...
 
@@ -113,6 +117,7 @@ class Ports:
 class Settings:
     options: Options
     peer_address: str
+    """The address that this node advertises to its peers; empty if it only knows a wildcard."""
     client_address: str
     peers: Mapping[str, str]
     retry_policies: Mapping[str, RetryPolicy]
@@ -149,6 +154,7 @@ class AssembledNode:
             directory.boot,
             process,
             known_levels,
+            settings.peer_address,
         )
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
@@ -209,6 +215,7 @@ class AssembledNode:
         self.gate = Gate(loop, self.service)
         loop.observe(self.levels)
         loop.observe(self.gate)
+        loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
         # Answers go out before effects are started, so that clients work meanwhile.
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
@@ -319,7 +326,13 @@ class AssembledNode:
         )
 
     def _addresses(self) -> dict[str, str]:
-        return {**self.peers.current(), self.identity.node_id: dialable(self.settings.peer_address)}
+        """Where each member is: the address on record, unless it is connected at another."""
+        return {
+            **self.peers.current(),
+            self.identity.node_id: self.identity.peer_address,
+            **dict(self.raft.configuration.addresses),
+            **{node: sighting.address for node, sighting in self.transport.sightings().items()},
+        }
 
     def _links(self) -> dict[str, dict[str, Any]]:
         shown = ("connected", "client_address", "dropped", "queued_bytes", "last_error")

@@ -7,11 +7,11 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from ..raft.core.errors import ConfigurationError
+from ..raft.core.errors import ConfigurationError, TlsFailed
 from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.principal import ADMIN_ROLES, PEER
 from ..resources.common.settings import parse_address
-from ..transport.address import is_wildcard
+from ..transport.address import host_of, is_wildcard
 from .tls import TlsSettings
 
 CLIENT_PORT_OFFSET = 100
@@ -61,10 +61,6 @@ def write_cluster(
     return list(files)
 
 
-def host_of(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]")
-
-
 def client_address(peer: str, offset: int = CLIENT_PORT_OFFSET) -> str:
     """Where clients reach the node whose peers reach it at ``peer``. Raises ValueError."""
     host, _, port = peer.rpartition(":")
@@ -79,7 +75,7 @@ def tls_like(
     example: TlsSettings, node: str, addresses: Sequence[str], out: Path
 ) -> tuple[str, dict[Path, str], list[str]]:
     """For a new node whose file goes into ``out``: its ``[tls]`` table, and its certificate files or, without the
-    authority's key at hand, the command that makes them."""
+    authority's key at hand, the command that makes them. ``addresses`` are its peer and client address."""
     if not example.enabled:
         return "", {}, []
     folder = Path(example.ca).parent
@@ -88,12 +84,32 @@ def tls_like(
     table = tls_table(node, **keys, min_version=example.min_version, allow_plain=example.allow_plain)
     hosts = list(dict.fromkeys(host_of(each) for each in addresses if not is_wildcard(each)))
     if paths["cert"].exists():
+        if not os.access(paths["key"], os.R_OK):  # The key is on the node's machine, so only that can check them.
+            return table, {}, [f"fencepost node check-config FILE    # on {node}, to check {paths['cert'].name}"]
+        _check_reused(node, paths, hosts[-1])
         return table, {}, []
     if not os.access(folder / "ca.key", os.R_OK):
         return table, {}, [f"fencepost cert issue {node} --role peer --host {' --host '.join(hosts)}"]
     from .authority import Authority
 
     return table, Authority.open(folder).issue(node, [PEER], hosts), []
+
+
+def _check_reused(node: str, paths: Mapping[str, Path], host: str) -> None:
+    """Raises :class:`TlsFailed` unless the node could start with this certificate, and clients would accept it."""
+    from ..transport.tls.contexts import Files
+    from ..transport.tls.node import NodeTls
+
+    try:
+        tls = NodeTls(node, Files(**paths))
+    except TlsFailed as error:
+        message = f"{paths['cert']} exists, but {node} cannot use it: {error.message}; nothing was written"
+        raise TlsFailed(message, next_step="delete it and its key to get a new one") from error
+    if not tls.is_valid_for(host):
+        raise TlsFailed(
+            f"{paths['cert']} exists, but is not valid for {host}; nothing was written",
+            next_step=f"fencepost cert renew {node} --host {host}",
+        )
 
 
 def _tls_keys(name: str, **keys: object) -> str:

@@ -51,6 +51,12 @@ class NodeSection:
     id: str = setting("id", NAME, "this node's id, unique in the cluster")
     data_dir: Path = setting("data_dir", PATH, "directory for the log and snapshots")
     peer: str = setting("peer", ADDRESS, "host:port on which the other nodes reach this one")
+    advertise: str = setting(
+        "advertise",
+        ADDRESS,
+        "host:port that the other nodes dial, if `peer` is a wildcard or behind NAT",
+        default="",
+    )
     client: str = setting("client", ADDRESS, "host:port on which clients reach this node")
     http: str = setting(
         "http", ADDRESS, "host:port for the HTTP API, status page, probes and metrics; disabled if unset", default=""

@@ -30,7 +30,7 @@ from .config import NodeConfiguration, definitions_digest, retry_policy
 from .definitions import make_resources
 from .parts import Parts
 from .sources.coordinator import Source
-from .tls import load_tls, plain_warnings, tls_status
+from .tls import client_hosts, load_tls, plain_warnings, tls_status
 
 _LOG = get_logger("fencepost")
 
@@ -83,6 +83,7 @@ class ComposedNode(AssembledNode):
             super().__init__(ports, _settings(configuration, parts))
             if self.tls is not None:
                 self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
+                self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
                 self.gate.on_change = self.tls.recheck
             self.gateway = None
             if configuration.node.http:
@@ -105,7 +106,7 @@ class ComposedNode(AssembledNode):
     def _make_transport(self, identity: LocalNode, loop: RaftLoop) -> PeerTransport:
         return PeerTransport(
             identity,
-            self.settings.peer_address,
+            self.configuration.node.peer,
             {},
             loop,
             known_instances=self.directory.known_instances(),
@@ -146,7 +147,7 @@ class ComposedNode(AssembledNode):
             created=self.directory.created,
         )
         if not self.loop.raft.configuration.members:
-            address = dialable(self.configuration.node.peer, "THIS-HOST:0")
+            address = self.identity.peer_address or dialable(self.configuration.node.peer, "THIS-HOST:0")
             command = f"fencepost member add {self.directory.node_id} {address}"
             _LOG.info("waits to be added to its cluster", next_step=command)
 
@@ -218,7 +219,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         )
     return Settings(
         options=options,
-        peer_address=configuration.node.peer,
+        peer_address=dialable(configuration.node.advertise or configuration.node.peer),
         client_address=configuration.node.client,
         peers=configuration.peers,
         retry_policies={**retry, **parts.retry_policies},

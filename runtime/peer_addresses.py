@@ -1,25 +1,27 @@
-"""Keeps the transport's peers in step with the cluster's membership."""
+"""Keeps the transport's peers and the cluster's membership in step, in both directions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ..raft.core.configuration import Configuration
+from ..raft.core.configuration import Change, ChangeKind, Configuration
 from ..raft.core.entry import Entry, Snapshot
-from ..raft.core.events import RoleChange
+from ..raft.core.events import Refused, Role, RoleChange
 from ..raft.core.step import Raft
 from ..raft.logs import get_logger
+from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
 from ..transport.address import is_wildcard
+from ..transport.peers import Sighting
 
 _LOG = get_logger("fencepost")
 
 
 class PeerAddresses(LoopObserver):
-    """The log decides who is a member, but an address in the configuration file overrides the one in the log.
+    """The log decides who is a member. A member is dialled at its address in the file first, then at the log's.
 
-    That lets an operator point to a node that has moved. A joining node dials the peers in its file.
+    A joining node dials the peers in its file.
     """
 
     def __init__(self, raft: Raft, configured: Mapping[str, str], set_peers: Callable[..., None]) -> None:
@@ -29,7 +31,7 @@ class PeerAddresses(LoopObserver):
         self._departing: tuple[str, ...] = ()
         self._awaited_index = 0
         """The index of the current configuration while it is uncommitted."""
-        self._told: tuple[dict[str, str], frozenset[str]] | None = None
+        self._told: tuple[dict[str, str], frozenset[str], dict[str, str]] | None = None
 
     def current(self) -> dict[str, str]:
         """``host:port`` of each peer with a known address. The others have to dial this node."""
@@ -42,12 +44,12 @@ class PeerAddresses(LoopObserver):
         return {node: address for node, address in found.items() if address and node != self._raft.node_id}
 
     def warn(self) -> None:
-        """Say once where the file and the cluster do not agree."""
+        """Log the differences between the file and the membership."""
         configuration, node_id = self._raft.configuration, self._raft.node_id
         members = set(configuration.members) - {node_id}
         if members and members != set(self._configured):
             _LOG.warning(
-                "the file names other peers than the cluster has; the cluster counts",
+                "[peers] differs from the cluster's membership; using the membership",
                 file=sorted(self._configured),
                 cluster=sorted(members),
             )
@@ -55,7 +57,7 @@ class PeerAddresses(LoopObserver):
             _LOG.warning("[peers] has a wildcard address, which reaches only this machine", nodes=wildcards)
         unknown = sorted(members - set(self.current()))
         if unknown:
-            _LOG.warning("members whose address nobody has given; they can only dial this node", nodes=unknown)
+            _LOG.warning("no address is known for some members, so they have to dial this node", nodes=unknown)
 
     def follow(self) -> None:
         """Dial the current members and refuse the removed ones."""
@@ -63,10 +65,10 @@ class PeerAddresses(LoopObserver):
         self._departing = tuple(raft.departing)
         self._awaited_index = raft.configuration_index if raft.configuration_index > raft.commit_index else 0
         retired = frozenset(raft.committed_configuration().retired) - set(self._departing)
-        told = (self.current(), retired)
+        told = (self.current(), retired, dict(raft.configuration.addresses))
         if told != self._told:
             self._told = told
-            self._set_peers(told[0], retired=retired)
+            self._set_peers(told[0], retired=retired, recorded=told[2])
 
     # -- LoopObserver -----------------------------------------------------------------------------
 
@@ -87,3 +89,42 @@ class PeerAddresses(LoopObserver):
     def before_turn_ends(self, now: int) -> None:
         if self._departing and len(self._departing) != len(self._raft.departing):
             self.follow()
+
+
+class AddressRecorder(LoopObserver):
+    """On the leader, writes the address of a member that has moved to the log, from which all nodes learn it.
+
+    A member has moved if it is connected at the address that it advertises, and that is not the address on record.
+    This is also the ``ChangeSink`` of the change. After a failure, the next check tries again.
+    """
+
+    def __init__(self, loop: RaftLoop, sightings: Callable[[], Mapping[str, Sighting]]) -> None:
+        self._loop = loop
+        self._sightings = sightings
+        self._next_check = 0
+        self._change: Change | None = None
+
+    def before_turn_ends(self, now: int) -> None:
+        raft = self._loop.raft
+        if now < self._next_check or self._change is not None or raft.role is not Role.LEADER:
+            return
+        self._next_check = now + raft.options.heartbeat_interval
+        for node, (address, advertised) in self._sightings().items():
+            if advertised and node in raft.configuration.members and address != raft.configuration.address(node):
+                self._change = Change(ChangeKind.UPDATE, node, address)
+                self._loop.change_configuration([self._change], self)
+                return
+
+    def committed(self, index: int, term: int) -> None:
+        assert self._change is not None
+        _LOG.info("member_moved", node=self._change.node_id, address=self._change.address, index=index)
+        self._change = None
+
+    def refused(self, refusal: Refused) -> None:
+        self._change = None
+
+    def lost(self) -> None:
+        self._change = None
+
+    def unknown(self) -> None:
+        self._change = None

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ..resources.common.settings import BOOL, PATH, choice, setting
-from ..transport.address import is_loopback
+from ..transport.address import dialable, host_of, is_loopback
 
 if TYPE_CHECKING:
     from ..transport.tls.node import NodeTls
@@ -47,7 +47,17 @@ def load_tls(configuration: NodeConfiguration) -> NodeTls | None:
     if not tls.enabled:
         return None
     files = Files(*(Path(each).absolute() for each in (tls.ca, tls.cert, tls.key)))
-    return NodeTls(configuration.node.id, files, min_version=tls.min_version, allow_plain=tls.allow_plain)
+    loaded = NodeTls(configuration.node.id, files, min_version=tls.min_version, allow_plain=tls.allow_plain)
+    loaded.hosts = lambda: client_hosts(configuration)
+    return loaded
+
+
+def client_hosts(configuration: NodeConfiguration, dialled: Iterable[str] = ()) -> set[str]:
+    """The hosts to which clients are redirected. If the file has only wildcards, those that the peers ``dialled``."""
+    node = configuration.node
+    if address := dialable(node.client, node.advertise, node.peer):
+        return {host_of(address)}
+    return set(map(host_of, dialled))
 
 
 def exposure_warnings(addresses: Iterable[str]) -> list[str]:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from ..raft.core.errors import Busy, ConfigurationError, FencepostError
+from ..raft.core.errors import Busy, ConfigurationError, FencepostError, Outcome
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .descriptors import ceiling, open_files_limit
 from .ratelimit import RateLimitedLog
@@ -24,6 +24,14 @@ _BACKLOG = 1024
 _ACCEPTS_PER_TURN = 32
 _PAUSE_S = 0.1
 CLOSE_TIMEOUT_S = 2.0
+
+
+class AddressUnavailable(ConfigurationError):
+    """An address to listen on does not resolve, or is not assigned to this machine. That may change by itself."""
+
+    code = "ADDRESS_UNAVAILABLE"
+    outcome = Outcome.RETRY
+    exit_code = 1
 
 
 class Acceptor:
@@ -60,15 +68,20 @@ class Acceptor:
     async def start(self) -> None:
         """Bind and accept. Raises :class:`ConfigurationError` when the address is not available."""
         name, port = parse_address(self._listen)
+        hosts: list[str] = []
         try:
-            self._bind([host for host, _ in await self._resolver.resolve(name, port)], port)
+            hosts = [host for host, _ in await self._resolver.resolve(name, port)]
+            self._bind(hosts, port)
         except OSError as error:
             await self.close()
-            raise ConfigurationError(
-                f"cannot listen on {self._listen} ({self.kind} port): {describe_failure(error)}",
-                tried=[f"{self._listen}  {error}"],
-                next_step="stop the program that uses the address, or choose another one in the configuration",
-            ) from error
+            message = f"cannot listen on {self._listen} ({self.kind} port): {describe_failure(error)}"
+            tried = [f"{self._listen}  {error}"]
+            # At boot, name service and interfaces may come up after the node, so a supervisor should try again.
+            if not hosts or error.errno == errno.EADDRNOTAVAIL:
+                next_step = "start again once this machine has the address, or correct the configuration"
+                raise AddressUnavailable(message, tried=tried, next_step=next_step) from error
+            next_step = "stop the program that uses the address, or choose another one in the configuration"
+            raise ConfigurationError(message, tried=tried, next_step=next_step) from error
         for listening in self.sockets:
             listening.setblocking(False)
             self._watch(listening)

@@ -37,15 +37,19 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def host_of(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")
+
+
 def is_wildcard(address: str) -> bool:
     """Whether ``host:port`` means every interface (0.0.0.0, ::): an address to listen on, never one to hand out."""
-    host = address.rpartition(":")[0].strip("[]")
+    host = host_of(address)
     return bool(host) and not host.strip("0.:")
 
 
 def is_loopback(address: str) -> bool:
     """Whether ``host:port`` stays on this machine. Names other than localhost are not resolved, and do not count."""
-    host = address.rpartition(":")[0].strip("[]").lower()
+    host = host_of(address).lower()
     with suppress(ValueError):
         return ipaddress.ip_address(host.removeprefix("::ffff:")).is_loopback
     return host == "localhost"

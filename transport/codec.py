@@ -83,6 +83,14 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the sender accepts ``StateDigest``."""
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""
+    peer_address: str = ""
+    """The address at which a peer says that it can be dialled; empty if it does not know."""
+    explicit: bool = False
+    """Whether ``peer_address`` was configured separately, and is not simply the address that the peer listens on."""
+    to_address: str = ""
+    """The address that a peer dialled."""
+    unexpected: bool = False
+    """Whether ``to_address`` differs from the address that the sender has on record for the recipient."""
     token: str = ""
     """A client's access token."""
     on_behalf_of: Certificate | None = None
@@ -110,6 +118,7 @@ class Welcome(msgspec.Struct, frozen=True):
     state_digests: bool = False
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""
+    peer_address: str = ""
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

@@ -73,6 +73,10 @@ class LocalNode(NamedTuple):
     process: str = ""
     """A random process id. Two processes with the same instance and boot reveal a copied directory."""
     levels: KnownLevels | None = None
+    peer_address: str = ""
+    """``host:port`` where peers reach this node; empty if it only knows a wildcard."""
+    explicit: bool = False
+    """Whether ``peer_address`` differs from the address that the node listens on."""
 
     @property
     def bootstrap_digest(self) -> str:
@@ -84,8 +88,11 @@ class LocalNode(NamedTuple):
         return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
-def hello_to_peer(local: LocalNode, to_node_id: str) -> Hello:
-    return Hello(role=PEER, to_node_id=to_node_id, **structs.asdict(welcome_to_peer(local)))
+def hello_to_peer(local: LocalNode, to_node_id: str, to_address: str = "", *, unexpected: bool = False) -> Hello:
+    own = structs.asdict(welcome_to_peer(local))
+    return Hello(
+        role=PEER, to_node_id=to_node_id, explicit=local.explicit, to_address=to_address, unexpected=unexpected, **own
+    )
 
 
 def hello_of_client(cluster_id: str = "") -> Hello:
@@ -102,6 +109,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         process=local.process,
         state_digests=True,
         clocks=True,
+        peer_address=local.peer_address,
         supported_level=SUPPORTED_LEVEL,
         level=level,
         level_needs=FIRST_VERSIONS[level],

@@ -1,6 +1,9 @@
 """The outgoing link to one peer: one task that keeps dialling, and bounded queues.
 
 Links share only the event loop, so a slow or dead peer does not delay the others.
+
+A link may know several addresses of its peer: from the configuration file, from the log, and from the peer's own
+handshake. It tries them in turn, beginning with the last one that worked. The handshake proves who answered.
 """
 
 from __future__ import annotations
@@ -8,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from ..raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
@@ -15,7 +19,7 @@ from ..raft.logs import get_logger
 from ..raft.ports import PeerHandler, Randomness
 from .address import Resolver, describe_failure
 from .backoff import Backoff
-from .codec import MESSAGE_TYPES, FrameType, Welcome, error_of
+from .codec import MESSAGE_TYPES, FrameType, Hello, Welcome, error_of
 from .connection import FramedConnection
 from .dialling import OutgoingConnection, dial
 from .handshake import LocalNode, hello_to_peer
@@ -85,8 +89,9 @@ class LinkOwner(Protocol):
 class DialledConnection(OutgoingConnection):
     """Carries this node's messages, and the peer's if the peer has no link to this node."""
 
-    def __init__(self, link: PeerLink) -> None:
-        super().__init__(hello_to_peer(link.owner.node, link.peer), link.limits.write_buffer_bytes)
+    def __init__(self, link: PeerLink, address: str) -> None:
+        hello = hello_to_peer(link.owner.node, link.peer, address, unexpected=address != link.known[-1])
+        super().__init__(hello, link.limits.write_buffer_bytes)
         self._link = link
         self.lanes = link.limits.lanes(self)
 
@@ -103,6 +108,7 @@ class DialledConnection(OutgoingConnection):
     def _welcomed(self, body: Welcome) -> None:
         self._link.owner.welcomed(self._link.peer, body, self)
         self._link.client_address = body.client_address
+        self._link.advertised = body.peer_address
         self._link.takes_digests = body.state_digests
         self._link.takes_clocks = body.clocks
 
@@ -123,7 +129,7 @@ class PeerLink:
     def __init__(
         self,
         peer: str,
-        address: str,
+        known: tuple[str, ...],
         owner: LinkOwner,
         limits: PeerLimits,
         now_ns: Callable[[], int],
@@ -131,7 +137,14 @@ class PeerLink:
         resolver: Resolver,
     ) -> None:
         self.peer = peer
-        self.address = address
+        self.known = known
+        """The addresses to try. The last is the one on record: the log's if it has one, otherwise the file's."""
+        self.address = known[0]
+        """The address of the latest connection, or the first to try."""
+        self.advertised = ""
+        """The address that the peer advertised on the latest connection."""
+        self.hello: Hello | None = None
+        """The hello of the latest connection that the peer opened to this node."""
         self.owner = owner
         self.limits = limits
         self.client_address = ""
@@ -141,6 +154,8 @@ class PeerLink:
         """Set while connected, after the handshake."""
         self.dropped = 0
         self.last_error = ""
+        self._errors: dict[str, str] = {}
+        """By address: why it could not be reached since the latest connection."""
         self._now = now_ns
         self._resolver = resolver
         self._since_ns = now_ns()
@@ -188,29 +203,19 @@ class PeerLink:
         """Take over from the link to the peer's previous address."""
         self.client_address = before.client_address
         self.dropped = before.dropped
+        self.advertised = before.advertised
 
     def hurry(self) -> None:
-        """Skip the backoff: the peer has just connected to this node."""
+        """Skip the backoff, because the peer is probably reachable now."""
         if self.connection is None:
             self._hurry.set()
 
     async def run(self) -> None:
         """Connect and reconnect until cancelled."""
-        credentials, timeout_s = NodeCredentials(self.owner.tls, self.peer), self.limits.connect_timeout_s
         try:
             while True:
                 self._hurry.clear()
-                try:
-                    # An invalid address from a membership change counts as a peer that is down.
-                    connection = await dial(
-                        self.address, lambda: DialledConnection(self), self._resolver, timeout_s, credentials
-                    )
-                    self._connected(connection)
-                except (OSError, FencepostError) as error:
-                    self._failed(error)
-                    if isinstance(error, ConnectionRefusedError):
-                        self.owner.dial_refused(self.peer)
-                else:
+                if (connection := await self._connect()) is not None:
                     connected_ns = self._now()
                     self._backoff.reset()
                     # Cancelling this task must not cancel the future for other waiters.
@@ -225,22 +230,51 @@ class PeerLink:
             if self.connection is not None:
                 self.connection.abort("this node is closing")
 
-    def _connected(self, connection: DialledConnection) -> None:
+    def _candidates(self) -> list[str]:
+        found, hello = [self.address, *self.known], self.hello
+        # A peer that has already been reached at one address while it listened on another has not moved. It is behind
+        # a proxy or NAT, which must not be bypassed.
+        if hello is not None and hello.peer_address and (hello.explicit or hello.peer_address != self.advertised):
+            found.append(hello.peer_address)
+        return list(dict.fromkeys(found))
+
+    async def _connect(self) -> DialledConnection | None:
+        """Try each address once."""
+        credentials, timeout_s = NodeCredentials(self.owner.tls, self.peer), self.limits.connect_timeout_s
+        addresses = self._candidates()
+        self._errors = {address: why for address, why in self._errors.items() if address in addresses}
+        for address in addresses:
+            try:
+                # An invalid address from a membership change counts as a peer that is down.
+                make = partial(DialledConnection, self, address)
+                connection = await dial(address, make, self._resolver, timeout_s, credentials)
+                self._connected(connection, address)
+                return connection
+            except (OSError, FencepostError) as error:
+                self._failed(address, error)
+                if isinstance(error, ConnectionRefusedError) and address == self.address:
+                    self.owner.dial_refused(self.peer)
+        return None
+
+    def _connected(self, connection: DialledConnection, address: str) -> None:
         if connection.closed:
             raise TransportError(f"connection lost ({connection.why})")
-        self.connection = connection
+        self.connection, self.address = connection, address
         self._since_ns = self._now()
         self.last_error = ""
+        self._errors.clear()
         _log.info("peer_connected", peer=self.peer, address=self.address)
 
-    def _failed(self, error: BaseException) -> None:
+    def _failed(self, address: str, error: BaseException) -> None:
         text = describe_failure(error)
-        if text != self.last_error:
+        if text != self._errors.get(address):
             # Log a repeated failure only once.
             next_step = error.next_step if isinstance(error, FencepostError) else ""
             say = _log.warning if isinstance(error, HandshakeRefused | FrameInvalid) else _log.info
-            say("peer_not_reached", peer=self.peer, address=self.address, reason=text, next_step=next_step)
-        self.last_error = text
+            say("peer_not_reached", peer=self.peer, address=address, reason=text, next_step=next_step)
+        self._errors[address] = text
+        several = "; ".join(f"{each}: {why}" for each, why in self._errors.items())
+        self.last_error = several if len(self._errors) > 1 else text
 
     def lost(self, connection: DialledConnection) -> None:
         if connection is not self.connection:

@@ -28,6 +28,9 @@ class ArrivalOwner(LinkOwner, Protocol):
 class PeerConnection(AcceptedConnection):
     """An incoming connection from a peer."""
 
+    hello: Hello
+    """Set once the peer is admitted."""
+
     def __init__(self, server: Port, owner: ArrivalOwner, limits: PeerLimits) -> None:
         super().__init__(server)
         self._owner = owner
@@ -58,6 +61,7 @@ class PeerConnection(AcceptedConnection):
         self.handshake(hello, self._check, welcome_to_peer(self._owner.node))
         if not self.known:
             return
+        self.hello = hello
         self.peer = hello.node_id
         self.client_address = hello.client_address
         self.takes_digests = hello.state_digests

@@ -10,7 +10,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Callable, Collection, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..raft.core.errors import AcknowledgedLost, FencepostError
 from ..raft.core.level import LevelUnsupported
@@ -26,6 +26,14 @@ from .peer_link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .peer_port import PeerConnection
 from .server import Port
 from .tls.node import NodeTls
+
+
+class Sighting(NamedTuple):
+    """A node is connected at an address other than the one on record."""
+
+    address: str
+    advertised: bool
+    """The node gives this address as its own, so it is not merely one peer's route to it."""
 
 
 class PeerTransport:
@@ -56,12 +64,13 @@ class PeerTransport:
         for address in peers.values():
             parse_address(address)
         # If both ports listen on a wildcard, each peer fills in the host at which it reaches this node.
-        self.node = node._replace(client_address=dialable(node.client_address, listen) or node.client_address)
+        client_address = dialable(node.client_address, node.peer_address, listen) or node.client_address
+        self.node = node._replace(client_address=client_address, explicit=node.peer_address not in ("", listen))
         self.handler = handler
         self.tls = tls
         self._acquaintances = Acquaintances(node, known_instances or {}, remember_instance, on_failure)
-        self._addresses: dict[str, str] = {}
-        self._set_addresses(peers)
+        self._addresses: dict[str, tuple[str, ...]] = {}
+        self._set_addresses(peers, {})
         self._randomness = randomness if randomness is not None else SystemRandomness()
         self._now = clock.monotonic_ns if clock is not None else time.monotonic_ns
         self._resolver = resolver if resolver is not None else ThreadResolver()
@@ -127,13 +136,15 @@ class PeerTransport:
     async def start(self) -> None:
         """Listen and start dialling. Raises :class:`ConfigurationError` if the address is unavailable."""
         await self._port.start()
-        for peer, address in self._addresses.items():
-            self._dial(peer, address)
+        for peer, known in self._addresses.items():
+            self._dial(peer, known)
         self._sweep()
 
-    def _dial(self, peer: str, address: str) -> PeerLink:
-        link = PeerLink(peer, address, self, self._limits, self._now, self._randomness, self._resolver)
+    def _dial(self, peer: str, known: tuple[str, ...]) -> PeerLink:
+        link = PeerLink(peer, known, self, self._limits, self._now, self._randomness, self._resolver)
         self._links[peer] = link
+        if peer in self._arrived:
+            link.hello = self._arrived[peer].hello
         self._tasks.add(link.task)
         link.task.add_done_callback(self._task_ended)
         return link
@@ -195,11 +206,33 @@ class PeerTransport:
         arrived = self._arrived.get(peer)
         return "" if arrived is None else dialable(arrived.client_address, arrived.remote_address())
 
-    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None:
+    def sightings(self) -> dict[str, Sighting]:
+        """The nodes, including this one, that are reached at an address other than the one on record."""
+        found = {
+            peer: Sighting(link.address, link.address == link.advertised)
+            for peer, link in self._links.items()
+            if link.connection is not None and link.address != link.known[-1]
+        }
+        own = self.node.peer_address
+        if dialled := sorted(each.hello.to_address for each in self._arrived.values() if each.hello.unexpected):
+            found[self.node.node_id] = Sighting(own, True) if own in dialled else Sighting(dialled[0], False)
+        return found
+
+    def dialled_addresses(self) -> set[str]:
+        """The addresses at which the connected peers reached this node."""
+        return {each.hello.to_address for each in self._arrived.values()} - {""}
+
+    def set_peers(
+        self,
+        addresses: Mapping[str, str],
+        *,
+        retired: Collection[str] | None = None,
+        recorded: Mapping[str, str] | None = None,
+    ) -> None:
         """Replace the peers (node id to ``host:port``; this node is ignored). May be called before ``start``.
 
         Links to moved or removed peers are flushed, closed and reported unreachable. An invalid address counts as a
-        peer that is down.
+        peer that is down. ``recorded`` are the addresses in the log, which are tried if those in ``addresses`` fail.
 
         ``retired`` ids are refused in the handshake unless they are in ``addresses``. Take them from the committed
         configuration: an uncommitted removal may be undone, and must not make a lagging node refuse its leader. By
@@ -208,7 +241,7 @@ class PeerTransport:
         if self._closing:
             return
         before = self._addresses
-        self._set_addresses(addresses)
+        self._set_addresses(addresses, recorded or {})
         known = self._acquaintances
         if retired is None:
             known.retired = (known.retired | set(before)) - set(self._addresses)
@@ -219,13 +252,15 @@ class PeerTransport:
         stopped = {
             peer: self._hang_up(link)
             for peer, link in list(self._links.items())
-            if self._addresses.get(peer) != link.address
+            if (now := self._addresses.get(peer, ())) != link.known and link.address not in now
         }
-        for peer, address in self._addresses.items():
-            if peer not in self._links:
-                link = self._dial(peer, address)
-                if peer in stopped:
-                    link.succeed(stopped[peer])
+        for peer, now in self._addresses.items():
+            link = self._links.get(peer) or self._dial(peer, now)
+            if peer in stopped:
+                link.succeed(stopped[peer])
+            elif link.known != now:
+                link.known = now
+                link.hurry()
         for peer, connection in list(self._arrived.items()):
             if peer in known.retired and peer not in self._addresses:
                 connection.abort(f"{peer} was removed from the cluster")
@@ -239,8 +274,12 @@ class PeerTransport:
             self.link_broke(link.peer)
         return link
 
-    def _set_addresses(self, addresses: Mapping[str, str]) -> None:
-        self._addresses = {peer: address for peer, address in addresses.items() if peer != self.node.node_id}
+    def _set_addresses(self, addresses: Mapping[str, str], recorded: Mapping[str, str]) -> None:
+        self._addresses = {
+            peer: (address, recorded.get(peer, address))
+            for peer, address in addresses.items()
+            if peer != self.node.node_id
+        }
         self._acquaintances.peers = self._addresses.keys()
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
@@ -277,6 +316,7 @@ class PeerTransport:
         link = self._links.get(connection.peer)
         if link is not None:
             link.client_address = connection.client_address
+            link.hello = connection.hello
             link.hurry()
 
     def departed(self, connection: PeerConnection) -> None:

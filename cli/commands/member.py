@@ -82,7 +82,10 @@ def _last_heard(row: Mapping[str, Any]) -> str | None:
 
 def _state_of(body: Mapping[str, Any]) -> list[str]:
     configuration = body["configuration"]
-    lines = [_quorum_text(configuration)]
+    # Only the leader knows who answers, and only it has the others' progress.
+    from_leader = any(row["behind"] is not None for row in body["members"])
+    silent = [row["node"] for row in body["members"] if not is_responsive(row)]
+    lines = [_tolerance_text(configuration, silent) if from_leader else _quorum_text(configuration)]
     if configuration["joint"]:
         lines.append(
             f"a change is in progress: from {' '.join(configuration['outgoing'])} "
@@ -99,7 +102,20 @@ def _quorum_text(configuration: Mapping[str, Any]) -> str:
     voters, quorum = len(configuration["voters"]), configuration["quorum"]
     if voters == 1:
         return "1 voter: the cluster stops if it fails"
-    return f"{voters} voters, a majority is {quorum}: {voters - quorum or 'none'} may be lost"
+    return f"{voters} voters, a majority is {quorum}"
+
+
+def _tolerance_text(configuration: Mapping[str, Any], silent: Sequence[str]) -> str:
+    """How many more voters may fail. A joint configuration needs a majority of both sets."""
+    sets = [voters for voters in (configuration["voters"], configuration["outgoing"]) if voters]
+    spare = min(len(set(voters) - set(silent)) - (len(voters) // 2 + 1) for voters in sets)
+    gone = [node for node in silent if any(node in voters for voters in sets)]
+    text = _quorum_text(configuration)
+    if gone:
+        text += f"; {', '.join(gone)} {'does' if len(gone) == 1 else 'do'} not answer"
+    if spare < 0:
+        return f"{text}: the majority is lost"
+    return f"{text}: {spare or 'none'} may be lost" if len(configuration["voters"]) > 1 else text
 
 
 # -- add and promote --------------------------------------------------------------------------------

@@ -48,6 +48,7 @@ async def status(session: Session, watch: bool, interval: int) -> None:
         while True:
             answers = await statuses(client)
             body = summarise(answers)
+            body["warnings"] += [f"this client: {each}" for each in session.credentials().expiry_warnings()]
             if watch:
                 session.render.clear()
             show(session.render, body)

@@ -55,8 +55,12 @@ def _next_step(lane: Mapping[str, Any]) -> str:
 
 def tls_lines(rows: Sequence[Mapping[str, Any]], render: Renderer) -> Iterator[str]:
     reached = {row["node"]: row["tls"] for row in rows if row["reachable"]}
-    if expiries := [(tls["expires_s"], node) for node, tls in reached.items() if "expires_s" in tls]:
-        expires_s, first = min(expiries)
+    owners = {"expires_s": "{}", "authority_expires_s": "an authority of {}"}
+    expiries = [
+        (tls[key], owner.format(node)) for key, owner in owners.items() for node, tls in reached.items() if key in tls
+    ]
+    if expiries:
+        expires_s, first = min(expiries, key=lambda each: each[0])
         lax = ", ".join(node for node, tls in reached.items() if tls.get("mode") != "required")
         plain = sum(tls.get("plain_connections", 0) for tls in reached.values())
         mode = f"not required by {lax}; plain connections to nodes with TLS: {plain}" if lax else "required"

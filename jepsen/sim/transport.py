@@ -17,6 +17,7 @@ from ...transport.acquaintances import Acquaintances
 from ...transport.codec import Hello, Welcome
 from ...transport.handshake import LocalNode, hello_to_peer, welcome_to_peer
 from ...transport.peer_link import LinkStatus
+from ...transport.peers import Sighting
 from .link import Link
 from .process import Process
 
@@ -48,7 +49,11 @@ class SimTransport:
         """Start listening; ``set_peers`` starts dialling."""
         self._network.dialling.joined(self)
 
-    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None:
+    def sightings(self) -> dict[str, Sighting]:
+        """Simulated nodes are dialled by name, and never move."""
+        return {}
+
+    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: object = None) -> None:
         """Dial exactly these nodes, by name, and reject ``retired`` ones."""
         dialling = self._network.dialling
         acquaintances = self._acquaintances

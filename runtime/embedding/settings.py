@@ -38,6 +38,8 @@ class NodeSettings:
     """Address for Raft traffic from other nodes."""
     client: str
     """Address for clients and forwarded proposals."""
+    advertise: str = ""
+    """The address that other nodes dial, if ``peer`` is a wildcard or behind NAT."""
     http: str = ""
     """Address for the HTTP API, status page, probes and metrics; empty to disable."""
     peers: Mapping[str, str] = field(default_factory=dict)
@@ -75,6 +77,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             id=settings.node_id,
             data_dir=Path(settings.data_dir),
             peer=settings.peer,
+            advertise=settings.advertise,
             client=settings.client,
             http=settings.http,
             insecure=settings.insecure,
@@ -98,8 +101,8 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
 def _check(settings: NodeSettings) -> None:
     for name in (settings.cluster_id, settings.node_id, *settings.peers):
         parse_name(name)
-    http = (settings.http,) if settings.http else ()
-    for address in (settings.peer, settings.client, *http, *settings.peers.values()):
+    optional = filter(None, (settings.http, settings.advertise))
+    for address in (settings.peer, settings.client, *optional, *settings.peers.values()):
         parse_address(address)
     if settings.retention_s < 0 or settings.retention_count < 0:
         raise ValueError("retention_s and retention_count must be 0 or more")

@@ -102,7 +102,7 @@ def test_add_makes_a_learner_first_and_then_a_voter(own: Cluster) -> None:
         f"index     {index + 1}",
         "term      1",
         "voters    n1 n2 n3 n4",
-        "4 voters, a majority is 3: 1 may be lost",
+        "4 voters, a majority is 3",
     ]
     added, promoted = (own.tap.sent(each)[-1] for each in CHANGES[:2])
     assert (added["address"], added["learner"]) == (own.peers["n4"], True)
@@ -201,7 +201,7 @@ def test_a_leader_hands_over_before_it_goes(own: Cluster) -> None:
     assert "warning: n2 is the leader, and transfers leadership first" in result.stderr
     assert re.search("n[13] leads now, in term 2", result.stderr)
     assert result.stdout.splitlines()[-2:] == [
-        "2 voters, a majority is 2: none may be lost", "stop the process of n2: it is no longer a member",
+        "2 voters, a majority is 2", "stop the process of n2: it is no longer a member",
     ]  # fmt: skip
     assert configuration(own)["retired"] == ["n2"]
 

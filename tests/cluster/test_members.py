@@ -110,7 +110,7 @@ async def test_members_come_and_go_under_load_s28_s57(make_cluster: Callable[...
     assert found.problems == []
 
 
-OTHER_PEERS = "the file names other peers than the cluster has; the cluster counts"
+OTHER_PEERS = "[peers] differs from the cluster's membership; using the membership"
 
 
 async def _all_compacted(cluster: LocalCluster) -> None:

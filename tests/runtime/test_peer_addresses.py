@@ -32,7 +32,7 @@ class Node:
     def committed_configuration(self) -> Configuration:
         return self.committed
 
-    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str] | None = None) -> None:
+    def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: object) -> None:
         self.told.append((dict(addresses), frozenset(retired or ())))
 
     def append(self, configuration: Configuration, index: int) -> None:

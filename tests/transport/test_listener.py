@@ -11,12 +11,14 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.messages import PreVote
 from fencepost.raft.ports import Answer, AnswerStatus, SubmitRequest
 from fencepost.transport import codec, listener
+from fencepost.transport.acceptor import Acceptor
 from fencepost.transport.client.api import Client
 from fencepost.transport.codec import Hello
 from fencepost.transport.framing import FrameDecoder, encode_frame
 from fencepost.transport.handshake import hello_of_client, hello_to_peer
 
 from ..damage import flipped
+from .peer_world import FakeResolver
 from .samples import local_node
 from .world import DEADLINE_S, FakeNode, Lines, RawClient, command, silent, unused_address
 
@@ -238,6 +240,7 @@ async def test_an_address_in_use_is_a_configuration_error() -> None:
         second = node.make_listener(node.address)
         with pytest.raises(ConfigurationError, match="cannot listen") as caught:
             await second.start()
+        assert caught.value.exit_code == 2
         assert caught.value.next_step
         await second.close()
 
@@ -249,3 +252,13 @@ async def test_the_port_can_be_had_again_at_once() -> None:
         node.listener = node.make_listener(address)
         async with node, Client([address]) as client:
             assert (await client.submit(command())).index == 1
+
+
+async def test_an_address_that_is_not_there_yet_ends_with_a_code_that_supervisors_restart() -> None:
+    for address in ("late.test:7001", "elsewhere.test:7001"):
+        resolver = FakeResolver()
+        resolver.table["elsewhere.test"] = [("192.0.2.1", 7001)]  # Reserved for documentation, so no machine has it.
+        acceptor = Acceptor(address, "peer", asyncio.Protocol, lambda error: b"", None, resolver)
+        with pytest.raises(ConfigurationError, match="cannot listen") as caught:
+            await acceptor.start()
+        assert (caught.value.code, caught.value.exit_code) == ("ADDRESS_UNAVAILABLE", 1)

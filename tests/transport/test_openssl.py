@@ -79,3 +79,11 @@ async def test_clients_choose_any_curve_but_no_finite_field(issue):
 def test_an_incomplete_hello_gets_the_fallback_curve(tmp_path):
     hello = client_hello(Pki(tmp_path).ca)
     assert [end for end in range(len(hello) + 1) if leads_to_a_curve(hello[:end])] == [len(hello)]
+
+
+def test_an_intermediate_that_expires_first_is_warned_about(issue):
+    issue("ca", AUTHORITY + "03 -days 5", by="root")
+    files = issue("n1", f"{P384} {NODE} -days 90")._replace(ca="root.crt")
+    expected = "the authority 'ca' expires in 5.0 days; replace it"
+    assert expected in NodeTls("n1", files).status()["warnings"]
+    assert expected in Credentials(**files._asdict()).expiry_warnings()

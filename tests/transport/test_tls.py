@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, suppress
 from types import SimpleNamespace
 
 import pytest
+from structlog.testing import capture_logs
 
 from fencepost import Client, Command, Credentials, HandshakeRefused, TlsFailed
 from fencepost.raft.principal import ANONYMOUS, Certificate, Principal
@@ -285,3 +286,14 @@ async def test_hosts_take_turns_and_only_strangers_use_up_the_budget():
     for _ in range(20):
         await asyncio.sleep(0)
     assert served == ["a", "b", "a"]
+
+
+async def test_a_node_logs_that_the_certificate_of_a_connected_client_expires(tmp_path):
+    pki = Pki(tmp_path)
+    tls = pki.node()
+    async with TlsNode(tls) as node:
+        connection = await greet(node.address, pki.client(days=9))
+        with capture_logs() as logs:
+            tls.log_warnings()
+        connection.abort("done")
+    assert [each["reason"] for each in logs] == ["the certificate of 'shop' expires in 9.0 days; renew it"]

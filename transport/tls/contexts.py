@@ -18,13 +18,13 @@ _EXPIRED = "has expired", "fencepost cert renew NAME"
 _TOO_EARLY = "is not valid yet", "check the clocks of both machines"
 _WRONG_USE = "is not valid for this use", "a client needs the key usage clientAuth, a node also serverAuth"
 _WRONG_HOST = "is not valid for this host", "use a host that it lists, or:  fencepost cert renew NODE --host HOST"
+WRONG_HOST_CODES = (62, 64)
 _BY_VERIFY_CODE = {
     **dict.fromkeys((2, 7, 18, 19, 20, 21), _UNTRUSTED),
     9: _TOO_EARLY,
     10: _EXPIRED,
     26: _WRONG_USE,
-    62: _WRONG_HOST,
-    64: _WRONG_HOST,
+    **dict.fromkeys(WRONG_HOST_CODES, _WRONG_HOST),
 }
 """OpenSSL's X509_V_ERR numbers, for which ``ssl`` has no names."""
 _BY_ALERT = {
@@ -70,7 +70,7 @@ class Files(NamedTuple):
 
 
 def authorities_in(cert: Path | str) -> list[dict[str, object]]:
-    """The intermediate authorities in a certificate file."""
+    """The authorities in a PEM file."""
     store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with _reading(f"the certificate file {cert}"):
         store.load_verify_locations(cert)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from ...raft.core.errors import TlsFailed
 from ...raft.principal import Certificate
 from ..address import is_loopback
 from ..codec import Hello
+from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer
 from .node import NodeTls
@@ -51,6 +53,10 @@ class Credentials:
         self._files = files = Files(self.ca, self.cert, self.key) if self.ca else None
         if files is not None:
             self._stamp, self._context = files.stamp(), files.context(server=False)
+
+    def expiry_warnings(self) -> list[str]:
+        """A sentence for each certificate in ``cert`` and ``ca`` that expires within 30 days."""
+        return [] if self._files is None else client_warnings(self._files, time.time())
 
     def _layer(self, inner: asyncio.Protocol, host: str) -> ClientLayer | None:
         if self._files is None:

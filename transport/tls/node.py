@@ -5,22 +5,20 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from ...raft.core.errors import TlsFailed, TransportError
 from ...raft.logs import get_logger
 from ...raft.principal import PEER, Certificate
-from .certificate import certificate_of, role_uri
-from .contexts import Files, authorities_in, explain
+from .certificate import role_uri
+from .checks import DAY_S, authorities_of, chain_warnings, expiry_warning, handshake_in_memory
+from .contexts import WRONG_HOST_CODES, Files, explain
 from .key_exchange import FALLBACK_CURVE, leads_to_a_curve
 from .layer import ClientLayer, TlsLayer
 
 RELOAD_S = 1.0
-EXPIRY_WARNING_DAYS = 30
-_DAY_S = 86_400
 _LOG = get_logger("fencepost.transport")
 
 
@@ -28,8 +26,12 @@ class _Loaded(NamedTuple):
     server: ssl.SSLContext
     single_curve_server: ssl.SSLContext
     client: ssl.SSLContext
+    host_checker: ssl.SSLContext
+    """Like ``client``, but verifies the host name, as clients do."""
     certificate: Certificate
     authorities: list[Certificate]
+    valid_hosts: dict[str, bool]
+    """Whether the certificate is valid for each host that has been checked."""
 
 
 class NodeTls:
@@ -50,13 +52,16 @@ class NodeTls:
         self._now_s = now_s
         self.allow_plain = allow_plain
         self.revoked: Callable[[Certificate], bool] = lambda certificate: False
+        self.hosts: Callable[[], Collection[str]] = tuple
+        """The hosts to which clients are redirected when this node leads."""
         self.sessions: WeakSet[TlsLayer] = WeakSet()
         self.plain: set[TlsLayer] = set()
         """Connections that were accepted without TLS."""
         self._stamp = files.stamp()
         self._loaded = self._load()
         self._reload_error = ""
-        self._warned_s = 0.0
+        self._warned: dict[str, float] = {}
+        """When each kind of warning was last logged."""
         self._watcher: asyncio.Task[None] | None = None
 
     def server_context(self, hello: bytes | bytearray) -> ssl.SSLContext:
@@ -99,15 +104,14 @@ class NodeTls:
         assert files.cert is not None
         server, single_curve = (files.context(server=True, min_version=self._min_version) for _ in range(2))
         single_curve.set_ecdh_curve(FALLBACK_CURVE)
-        client = files.context(server=False, min_version=self._min_version)
+        client, host_checker = (files.context(server=False, min_version=self._min_version) for _ in range(2))
         client.check_hostname = False
         try:
-            certificate = _handshake_with_itself(server, client)
+            certificate = handshake_in_memory(server, client)
         except ssl.SSLError as error:
             raise explain(error, f"the certificate {files.cert}") from error
         self.check_node(certificate, self._node_id)
-        authorities = [*map(certificate_of, server.get_ca_certs()), *map(certificate_of, authorities_in(files.cert))]
-        return _Loaded(server, single_curve, client, certificate, list(dict.fromkeys(authorities)))
+        return _Loaded(server, single_curve, client, host_checker, certificate, authorities_of(files), {})
 
     def start(self) -> None:
         self._watcher = asyncio.create_task(self._watch(), name="fencepost-certificates")
@@ -119,13 +123,23 @@ class NodeTls:
 
     async def _watch(self) -> None:
         while True:
-            if self._now_s() - self._warned_s >= _DAY_S:
-                for warning in self._expiry_warnings():
-                    self._warned_s = self._now_s()
-                    _LOG.warning("certificate_expiring", reason=warning)
+            self.log_warnings()
             await asyncio.sleep(RELOAD_S)
             await self.reload()
             self.recheck()
+
+    def log_warnings(self) -> None:
+        """Log each kind of warning at most once a day."""
+        now_s = self._now_s()
+        for event, warnings in (
+            ("certificate_expiring", self._expiry_warnings),
+            ("client_certificate_expiring", self._client_warnings),
+            ("certificate_lacks_host", self._host_warnings),
+        ):
+            if now_s - self._warned.get(event, 0) >= DAY_S:
+                for warning in warnings():
+                    self._warned[event] = now_s
+                    _LOG.warning(event, reason=warning)
 
     async def reload(self) -> None:
         """Use the files if they have changed. While they are invalid, or half replaced, keep the previous ones."""
@@ -156,18 +170,42 @@ class NodeTls:
                 session.fail(TransportError(f"the certificate of {found.name!r} has expired or is revoked"))
 
     def _expiry_warnings(self) -> list[str]:
-        own = self._loaded.certificate
-        remedies = [(own, "its certificate", f"fencepost cert renew {own.name}")]
-        remedies += [(each, f"the authority {each.name!r}", "replace it") for each in self._loaded.authorities]
+        return chain_warnings(self._loaded.certificate, self._loaded.authorities, self._now_s())
+
+    def _client_warnings(self) -> list[str]:
+        """Programs do not check their own certificates, so the node does it for those that are connected."""
+        connected = {session.certificate for session in self.sessions}
         return [
-            f"{what} {f'expires in {days:.1f} days' if days > 0 else 'has expired'}; {remedy}"
-            for each, what, remedy in remedies
-            if (days := (each.expires_s - self._now_s()) / _DAY_S) < EXPIRY_WARNING_DAYS
+            warning
+            for each in connected
+            if each is not None and PEER not in each.roles
+            for warning in expiry_warning(each, f"the certificate of {each.name!r}", "renew it", self._now_s())
         ]
+
+    def _host_warnings(self) -> list[str]:
+        """Nodes verify each other by id, so a missing host would otherwise go unnoticed until this node leads."""
+        return [
+            f"its certificate is not valid for {host}, so clients will refuse this node when it leads; "
+            f"fencepost cert renew {self._node_id} --host {host}"
+            for host in sorted(self.hosts())
+            if not self.is_valid_for(host)
+        ]
+
+    def is_valid_for(self, host: str) -> bool:
+        loaded = self._loaded
+        if host not in loaded.valid_hosts:
+            try:
+                handshake_in_memory(loaded.server, loaded.host_checker, host.removesuffix("."))
+                loaded.valid_hosts[host] = True
+            except ssl.SSLError as error:  # Other failures, such as expiry, have their own warnings.
+                loaded.valid_hosts[host] = getattr(error, "verify_code", 0) not in WRONG_HOST_CODES
+            except (ValueError, TypeError):  # It is not a host name.
+                loaded.valid_hosts[host] = False
+        return loaded.valid_hosts[host]
 
     def status(self) -> dict[str, Any]:
         own, authorities = self._loaded.certificate, self._loaded.authorities
-        warnings = self._expiry_warnings()
+        warnings = self._expiry_warnings() + self._host_warnings()
         if self._reload_error:
             warnings.append(f"still uses its previous certificates: {self._reload_error}")
         return {
@@ -178,13 +216,3 @@ class NodeTls:
             "plain_connections": len(self.plain),
             "warnings": warnings,
         }
-
-
-def _handshake_with_itself(server: ssl.SSLContext, client: ssl.SSLContext) -> Certificate:
-    """Verifies the certificate in both directions, as peers will. It is also the only way that ``ssl`` decodes one."""
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    dialling, accepting = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
-    for end in (dialling, accepting) * 3:
-        with suppress(ssl.SSLWantReadError):
-            end.do_handshake()
-    return certificate_of(dialling.getpeercert() or {})

@@ -122,7 +122,7 @@ class NodeQueries:
                     "node": node,
                     "part": _part(configuration, node),
                     "leader": node == raft.leader,
-                    "address": configuration.address(node) or addresses.get(node, ""),
+                    "address": addresses.get(node, ""),
                     "connected": None if own else bool(links.get(node, {}).get("connected")),
                     "match_index": raft.durable_index if own else progress.match_index if progress else None,
                     "behind": raft.log.last_index - progress.match_index if progress else None,
