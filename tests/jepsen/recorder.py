@@ -38,9 +38,11 @@ def record(
     keys: int = 1,
     unknown: float = 0.0,
     failed: float = 0.0,
+    writes: float = 0.0,
 ) -> Recording:
     """``clients`` at ``keys`` objects. Of all operations the share ``unknown`` loses its answer: some of these took
-    effect before, some do later, some never. ``failed`` are refused and never take effect."""
+    effect before, some do later, some never. ``failed`` are refused and never take effect. ``writes`` is the share
+    of appends that replace the whole value instead."""
     chance = Random(f"{seed} {kind}")
     things: dict[str, Thing] = {f"k{number}": KINDS[kind][0]() for number in range(keys)}
     history: list[Operation] = []
@@ -57,6 +59,8 @@ def record(
         if call is None:
             if begun < operations:
                 operation = _ask(chance, kind, slot, chance.choice(sorted(things)), begun, clock)
+                if writes and "append" in operation.op and chance.random() < writes:
+                    operation = operation._replace(op="write", value=[begun] if kind == "list" else operation.value)
                 waiting[slot] = _Call(operation)
                 begun += 1
             continue

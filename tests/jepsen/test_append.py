@@ -7,6 +7,8 @@ import pytest
 from fencepost.jepsen.checkers import Append, Operation, Verdict, check
 
 from .building import append, done, fail, info, judge, read, write
+from .objects import KINDS as OBJECTS
+from .recorder import record
 
 LEGAL = {
     "nothing happened": (),
@@ -24,6 +26,10 @@ LEGAL = {
     ),
     "a failed append": (fail(append(1, "a", 1, 2)), append(2, "b", 3, 4), read(2, "b", 5, 6)),
     "the same appended twice": (append(1, "a", 1, 2), append(1, "a", 3, 4), read(1, "aa", 5, 6)),
+    "written or appended": (write(1, "xa", 1, 2), read(2, "xa", 3, 4), write(1, "x", 5, 6), append(1, "a", 7, 8)),
+    "written, and appended elsewhere": (
+        *(write(1, "xa", 1, 2), read(2, "xa", 3, 4), write(1, "x", 5, 6), write(1, "y", 7, 8), append(1, "a", 9, 10)),
+    ),
     "nobody looks": (append(1, "a", 1, 9), append(2, "b", 1, 9), append(3, "c", 1, 9)),
     "nobody looks any more": (append(1, "a", 1, 2), read(1, "a", 3, 4), append(2, "b", 5, 9), append(3, "c", 5, 9)),
 }
@@ -105,3 +111,14 @@ def test_many_concurrent_appends_are_not_tried_in_every_order() -> None:
         [*appends, read(99, text, 101, 102), append(99, "z", 103, 104), read(99, text, 105, 106)], Append(str)
     )
     assert (stale.verdict, stale.steps < 2000) == (Verdict.ILLEGAL, True)
+
+
+@pytest.mark.parametrize("kind", ["string", "list"])
+def test_fifty_clients_with_writes_get_a_verdict(kind: str) -> None:
+    model = OBJECTS[kind][1]
+    history = record(1, kind, clients=50, operations=1000, keys=5, writes=0.1).history
+    assert check(history, model, steps_max=50_000).verdict is Verdict.OK
+    reads = [at for at, each in enumerate(history) if (each.op, each.key) == ("read", "k0")]
+    history[reads[-1]] = history[reads[-1]]._replace(out=history[reads[len(reads) // 2]].out)
+    [explanation] = check(history, model, steps_max=50_000).explanations
+    assert (explanation.verdict, explanation.blocked) == (Verdict.ILLEGAL, reads[-1])

@@ -14,6 +14,7 @@ import pytest
 from fencepost.jepsen.checkers import Verdict, explanation, fence_properties, linearizability, search, settling, values
 from fencepost.jepsen.checkers.models.append import Append
 from fencepost.jepsen.checkers.models.fenced import Fenced
+from fencepost.jepsen.checkers.models.reads import Reads
 from fencepost.jepsen.checkers.models.register import Register
 
 from ..core.planting import planted
@@ -165,14 +166,16 @@ FAULTS = (
         by_hand,
     ),
     Fault("what a cas compares with is unseen", Register.narrowed, "seen |= {", "seen & {", by_hand),
-    Fault("as long as what was read is longer", Append._bounded, "> len(longest)", ">= len(longest)", by_hand),
+    Fault("a state may not outgrow the reads", Append._bounded, "len(state) <= reads.longest", "True", by_hand),
     Fault(
         "a write does not hinder narrowing",
         Append.narrowed,
-        "if replaced and not _first(replaced, others):",
-        "if False:",
+        "not writes or _first(writes, others)",
+        "True",
         by_hand,
     ),
+    Fault("an ambiguous read places its pieces", Reads._split, "ways[end] != 1", "not ways[end]", by_hand),
+    Fault("a repeated piece has one place", Reads.__init__, "self._pieces[piece] == 1", "True", by_hand),
     Fault("an equal token is stale", Fenced.step, "if token < state.token:", "if token <= state.token:", by_hand),
     Fault(
         "a duplicate does not fence",

@@ -8,6 +8,7 @@ from enum import Enum
 from ..operation import Operation, Status
 from ..values import thawed
 from .model import IMPOSSIBLE, Model
+from .reads import Reads, Value
 
 
 class Beyond(Enum):
@@ -17,23 +18,26 @@ class Beyond(Enum):
 
 
 BEYOND = Beyond.BEYOND
-"""Any state longer than the longest value read. No read can distinguish such states."""
+"""Any state that no value read starts with. No read can follow until the next write."""
 
 
 class Append:
     """Initially empty; null counts as empty. ``append`` and ``sappend`` are synonyms.
 
-    :meth:`narrowed` sets ``longest`` to the longest value read. Without writes, every state must be a prefix of it or
-    longer than it. This avoids trying every permutation of concurrent appends before reaching a read.
+    :meth:`narrowed` uses the values that were read to avoid trying every permutation of concurrent appends. All states
+    that no read can follow are merged into :data:`BEYOND`, and an append is placed only where it was read.
     """
 
     operations = frozenset({"read", "write", "append", "sappend"})
 
-    def __init__(self, kind: type[str] | type[list[object]], longest: str | tuple[Hashable, ...] | None = None) -> None:
+    def __init__(
+        self, kind: type[str] | type[list[object]], reads: Reads | None = None, *, only_grows: bool = False
+    ) -> None:
         self.name = "string" if kind is str else "list"
         self._kind = kind
-        self._empty: str | tuple[Hashable, ...] = "" if kind is str else ()
-        self._longest = longest
+        self._empty: Value = "" if kind is str else ()
+        self._reads = reads
+        self._only_grows = only_grows
         self.initial: Hashable = self._bounded(self._empty)
 
     def step(self, state: Hashable, operation: Operation) -> Hashable:
@@ -42,13 +46,10 @@ class Append:
             return state if possible else IMPOSSIBLE
         if operation.op == "write":
             return self._bounded(self._whole(operation.value))
-        if state is BEYOND:
-            return BEYOND
-        if isinstance(state, str):
-            assert isinstance(operation.value, str)
-            return self._bounded(state + operation.value)
-        assert isinstance(state, tuple)
-        return self._bounded((*state, operation.value))
+        piece = self._piece(operation)
+        if self._reads is not None and not self._reads.may_follow(state, piece):
+            return IMPOSSIBLE
+        return BEYOND if state is BEYOND else self._bounded(state + piece)
 
     def observes(self, operation: Operation) -> bool:
         return operation.op == "read"
@@ -67,17 +68,35 @@ class Append:
         return ""
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
+        numbers: dict[Hashable, int] = {}
+
+        def number(element: Hashable) -> int:
+            return numbers.setdefault(element, len(numbers))
+
+        def sortable(operation: Operation) -> Operation:
+            """Number the elements of a list, so that values can be sorted."""
+            if self._kind is str or operation.status is Status.FAIL:
+                return operation
+            if operation.op == "write":
+                return operation._replace(value=tuple(map(number, self._whole(operation.value))))
+            if operation.op != "read":
+                return operation._replace(value=number(operation.value))
+            answered = operation.status is Status.OK
+            return operation._replace(out=tuple(map(number, self._whole(operation.out)))) if answered else operation
+
+        operations = [sortable(operation) for operation in operations]
         possible = [operation for operation in operations if operation.status is not Status.FAIL]
-        replaced = [operation for operation in possible if operation.op == "write"]
+        writes = [operation for operation in possible if operation.op == "write"]
         others = [operation for operation in possible if operation.op != "write"]
-        if replaced and not _first(replaced, others):
-            return self, operations
-        read = [
-            self._whole(operation.out)
-            for operation in others
-            if operation.op == "read" and operation.status is Status.OK
-        ]
-        return Append(self._kind, max(read, key=len, default=self._empty)), operations
+        reads = Reads(
+            [
+                self._empty,
+                *(self._whole(each.out) for each in others if each.op == "read" and each.status is Status.OK),
+            ],
+            [self._empty, *(self._whole(each.value) for each in writes)],
+            [self._piece(each) for each in others if each.op != "read"],
+        )
+        return Append(self._kind, reads, only_grows=not writes or _first(writes, others)), operations
 
     def shown(self, state: Hashable) -> object:
         return thawed(state)
@@ -88,20 +107,20 @@ class Append:
     def _fits(self, value: object) -> bool:
         return isinstance(value, str) if self._kind is str else isinstance(value, (list, tuple))
 
-    def _whole(self, value: object) -> str | tuple[Hashable, ...]:
-        if value is None:
-            return self._empty
-        assert isinstance(value, (str, tuple))
-        return value
+    def _whole(self, value: object) -> Value:
+        return self._empty if value is None else value
 
-    def _bounded(self, state: str | tuple[Hashable, ...]) -> Hashable:
+    def _piece(self, append: Operation) -> Value:
+        return append.value if self._kind is str else (append.value,)
+
+    def _bounded(self, state: Value) -> Hashable:
         """The narrowed state: unchanged, BEYOND or IMPOSSIBLE."""
-        longest = self._longest
-        if longest is None:
-            return state
-        if len(state) > len(longest):
-            return BEYOND
-        return state if longest[: len(state)] == state else IMPOSSIBLE
+        reads = self._reads
+        if reads is None or reads.has_prefix(state):
+            whole: Hashable = state
+            return whole
+        # Without writes, the longest read would have to start with this state, unless the state is longer.
+        return IMPOSSIBLE if self._only_grows and len(state) <= reads.longest else BEYOND
 
 
 def _first(replaced: Sequence[Operation], others: Sequence[Operation]) -> bool:
