@@ -17,7 +17,7 @@ from ...raft.core.errors import LeaseLost
 from ...resources.common.settings import DURATION
 from ..app import Session, Signalled, UsageProblem, subcommand, typed_arguments
 from ..leading.child import Child, NotStarted
-from ..leading.terminal import in_foreground
+from ..leading.terminal import has_terminal, in_foreground
 from ..leading.watchdog import signal_group
 from .parameters import SettingType
 
@@ -31,7 +31,9 @@ signals sent to this process. Its exit code is returned: 127 if it is missing, 1
 
 def _parameters(function: Callable[..., Any]) -> Any:
     ttl_help = "How long the lease outlasts its last renewal."
+    linger_help = "How long to keep the scope for processes that COMMAND leaves running, before ending them."
     for declare in (
+        click.option("--linger", type=SettingType(DURATION), default="30s", show_default=True, help=linger_help),
         click.option("--holder", default="", metavar="NAME", help="The name that others see. Default: host:pid."),
         click.option("--ttl", type=SettingType(DURATION), default="10s", show_default=True, help=ttl_help),
         click.argument("command", nargs=-1, required=True, metavar="-- COMMAND..."),
@@ -48,8 +50,8 @@ def _parameters(function: Callable[..., Any]) -> Any:
     f"then SIGKILL, and it is started again after the next election.\n\n{_HELP}",
 )
 @_parameters
-async def lead(session: Session, scope: str, command: Sequence[str], ttl: int, holder: str) -> int:
-    return await _Campaign(session, command, repeat=True).run(scope, ttl, holder)
+async def lead(session: Session, scope: str, command: Sequence[str], ttl: int, linger: int, holder: str) -> int:
+    return await _Campaign(session, command, linger, repeat=True).run(scope, ttl, holder)
 
 
 @subcommand(
@@ -60,12 +62,14 @@ async def lead(session: Session, scope: str, command: Sequence[str], ttl: int, h
 )
 @_parameters
 @click.option("--no-wait", is_flag=True, help="Exit with 4 if the scope is held.")
-async def lock(session: Session, scope: str, command: Sequence[str], ttl: int, holder: str, no_wait: bool) -> int:
-    return await _Campaign(session, command, repeat=False).run(scope, ttl, holder, wait=not no_wait)
+async def lock(
+    session: Session, scope: str, command: Sequence[str], ttl: int, linger: int, holder: str, no_wait: bool
+) -> int:
+    return await _Campaign(session, command, linger, repeat=False).run(scope, ttl, holder, wait=not no_wait)
 
 
 class _Campaign:
-    def __init__(self, session: Session, command: Sequence[str], *, repeat: bool) -> None:
+    def __init__(self, session: Session, command: Sequence[str], linger_ns: int, *, repeat: bool) -> None:
         typed = typed_arguments()
         if typed[-len(command) - 1 :] != ["--", *command]:
             # Otherwise the -q of "grep -q" would silently be taken as ours.
@@ -73,6 +77,7 @@ class _Campaign:
         self._session = session
         self._command = command
         self._repeat = repeat
+        self._linger_s = linger_ns / 1e9
         self._child: Child | None = None
         self._ended_by = 0
 
@@ -95,8 +100,14 @@ class _Campaign:
                         ) as leader:
                             if self._repeat:
                                 render.notice(f"leading {scope} with token {leader.token}")
-                            self._child = Child(self._command, leader)
-                            return await self._child.run()
+                            self._child = Child(self._command, leader, self._linger_s)
+                            code = await self._child.run()
+                            if self._child.cut_short:
+                                render.warning(
+                                    f"terminated processes that were still running {self._linger_s:g} s after the "
+                                    "command had exited; their output may be incomplete. --linger waits longer"
+                                )
+                            return code
                     except LeaseLost as error:
                         if not self._repeat or self._ended_by:
                             raise
@@ -124,12 +135,17 @@ class _Campaign:
     def _forward_signals(self) -> None:
         task = asyncio.current_task()
         assert task is not None
+        had_terminal = has_terminal()
 
         def received(number: int) -> None:
             process = self._child.process if self._child else None
-            if number in _ENDING or (number == signal.SIGHUP and not process):
+            # To a standby of `lead`, SIGHUP is a request to reload, unless its terminal has gone away.
+            hung_up = number == signal.SIGHUP and (not self._repeat or (had_terminal and not has_terminal()))
+            if number in _ENDING or (hung_up and not process):
                 self._ended_by = number
             if self._child and process:
+                if number in _ENDING:
+                    self._child.linger_s = 0
                 self._child.watch_descendants()
                 signal_group(process.pid, number)
                 if number in _ENDING:

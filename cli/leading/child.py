@@ -14,10 +14,11 @@ from collections.abc import Sequence
 from typing import IO, TYPE_CHECKING
 
 from ...raft.core.errors import FencepostError, LeaseLost
+from ...resources.common.environment import inherited_environment
 from ...runtime.guards.tokens import VARIABLES, token_fields
 from . import watchdog
 from .terminal import child_stopped, offer_terminal, reclaim_terminal
-from .watchdog import EXIT_POLL_S, POLL_S, descendant_groups, now_s, signal_group
+from .watchdog import EXIT_POLL_S, POLL_S, descendant_groups, has_members, now_s, signal_group
 
 if TYPE_CHECKING:
     from ...transport.client.holder import Leader
@@ -37,7 +38,7 @@ class NotStarted(Exception):
 class Child:
     """One execution of a command."""
 
-    def __init__(self, command: Sequence[str], leader: Leader) -> None:
+    def __init__(self, command: Sequence[str], leader: Leader, linger_s: float) -> None:
         self._command = command
         self._leader = leader
         self._grace_s = leader.margin_s * GRACE_SHARE
@@ -45,6 +46,10 @@ class Child:
         self._orders: IO[bytes] | None = None
         self.process: subprocess.Popen[bytes] | None = None
         self.had_terminal = False
+        self.linger_s = linger_s
+        """How long the rest of the group may run after the command has exited."""
+        self.cut_short = False
+        """Processes were still running at the end of that time."""
 
     async def run(self) -> int:
         """The command's exit code. However this ends, the whole group has ended or been sent SIGKILL.
@@ -67,6 +72,7 @@ class Child:
                     while self._is_running() and dog.poll() is None:
                         self._extend()
                         await asyncio.sleep(POLL_S)
+                    await self._linger(dog)
             finally:
                 dog.stdin.close()
                 await self._end(dog)
@@ -76,6 +82,18 @@ class Child:
             raise FencepostError(f"the command was killed because its watchdog exited with {dog.returncode}")
         code = self.process.returncode
         return 128 - code if code < 0 else code
+
+    async def _linger(self, dog: subprocess.Popen[bytes]) -> None:
+        """Keep the lease for what the command left running, such as the ``gzip`` of ``tee >(gzip >copy)``."""
+        process, since = self.process, now_s()
+        if process is None or process.returncode is None or process.returncode < 0:
+            return  # The job was ended by a signal or lost its lease, so the rest of it ends too.
+        while dog.poll() is None and not self._is_running() and has_members(process.pid):
+            if now_s() - since >= self.linger_s:
+                self.cut_short = self.linger_s > 0
+                return
+            self._extend()
+            await asyncio.sleep(POLL_S)
 
     def watch_descendants(self) -> None:
         """Call before a signal that may end the command: its orphans could not be traced to it afterwards."""
@@ -97,7 +115,7 @@ class Child:
         try:
             self.process = subprocess.Popen(
                 command,
-                env=os.environ | dict(zip(VARIABLES, token_fields(self._leader.token), strict=True)),
+                env=inherited_environment() | dict(zip(VARIABLES, token_fields(self._leader.token), strict=True)),
                 close_fds=False,  # Descriptors from the caller's shell are meant for the command.
                 process_group=0,
                 # The child reports itself before it executes the command, so it never runs unwatched.

@@ -22,6 +22,13 @@ def _move_terminal(to: int, *owners: int) -> bool:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
+def has_terminal() -> bool:
+    """False if this process never had a controlling terminal, or it has hung up."""
+    with contextlib.suppress(OSError), open("/dev/tty", "rb", buffering=0):
+        return True
+    return False
+
+
 def offer_terminal(group: int) -> None:
     """In a pipeline another program may need the terminal, so the child gets it only once it tries to use it."""
     if os.isatty(0) and os.isatty(1):

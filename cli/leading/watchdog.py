@@ -13,6 +13,7 @@ import select
 import signal
 import sys
 import time
+from collections.abc import Iterator
 
 POLL_S = 0.05
 """Timeouts do not advance while the machine is suspended, so the clock is read this often."""
@@ -38,13 +39,26 @@ def descendant_groups(groups: set[int]) -> set[int]:
     """``groups`` and those that their members' descendants have started, as ``timeout`` does. Needs Linux's /proc."""
     children: dict[int, list[tuple[int, int]]] = {}
     found: list[tuple[int, int]] = []
-    for path in glob.glob("/proc/[0-9]*/stat") if groups and _has_own_proc() else ():
-        with contextlib.suppress(OSError, ValueError), open(path, "rb", buffering=0) as file:
-            parent, group = map(int, file.read().rpartition(b")")[2].split()[1:3])
-            (found if group in groups else children.setdefault(parent, [])).append((int(path.split("/")[2]), group))
+    for pid, _, parent, group in _processes() if groups and _has_own_proc() else ():
+        (found if group in groups else children.setdefault(parent, [])).append((pid, group))
     for pid, _ in found:
         found.extend(children.pop(pid, ()))
     return groups | {group for pid, group in found if pid == group}
+
+
+def has_members(group: int) -> bool:
+    """Whether a process of the group is alive. Zombies do not count, since not every process 1 reaps them."""
+    if not signal_group(group, 0):
+        return False
+    return not _has_own_proc() or any(each == group and state != b"Z" for _, state, _, each in _processes())
+
+
+def _processes() -> Iterator[tuple[int, bytes, int, int]]:
+    """Each process with its state, parent and group."""
+    for path in glob.glob("/proc/[0-9]*/stat"):
+        with contextlib.suppress(OSError, ValueError), open(path, "rb", buffering=0) as file:
+            state, parent, group = file.read().rpartition(b")")[2].split()[:3]
+            yield int(path.split("/")[2]), state, int(parent), int(group)
 
 
 def _has_own_proc() -> bool:

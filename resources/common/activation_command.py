@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ...raft.core.errors import ResourceUnavailable
+from .environment import inherited_environment
 from .settings import Kind, show
 
 POLL_S = 0.02
@@ -60,7 +61,7 @@ class ActivationCommand:
             return subprocess.Popen(
                 self.arguments,
                 cwd=self.folder,
-                env={**os.environ, **variables},
+                env={**inherited_environment(), **variables},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

@@ -83,10 +83,37 @@ def scope(name):
 
 def test_lock_passes_streams_token_and_exit_code_and_ends_what_is_left(launch, node):
     show = "from fencepost.guards import *; t = environment_token(); print(t.cluster, t.scope, t)"
-    process = launch("lock a/é", f"{FOREVER} & {sys.executable} -c '{show}'; cat; exit 42")
+    process = launch("lock a/é --linger 100ms", f"{FOREVER} & {sys.executable} -c '{show}'; cat; exit 42")
     assert words(process) == [node.cluster_id, "a/é", scope("a/é")["token"]]
-    assert process.communicate(b"input", 60) == (b"input", b"")
+    output, warnings = process.communicate(b"input", 60)
+    assert (output, b"terminated processes that were still running" in warnings) == (b"input", True)
     assert (process.returncode, scope("a/é")["state"]) == (42, "free")
+
+
+def test_lock_keeps_the_scope_for_the_rest_of_a_pipeline(launch):
+    process = launch("lock tail", "exec 3<&0; (while kill -0 $$; do :; done 2>&-; echo left; cat <&3) & exit 7")
+    assert words(process) == ["left"]
+    assert scope("tail")["state"] == "held"
+    assert process.communicate(b"the end", 60) == (b"the end", b"")
+    assert (process.returncode, scope("tail")["state"]) == (7, "free")
+
+
+@pytest.mark.parametrize("given", [None, "C", "C.UTF-8"])
+def test_a_job_keeps_its_locale(given):
+    variables = {name: value for name, value in environment().items() if not name.startswith(("LC_", "LANG"))}
+    variables |= {"LC_CTYPE": given} if given else {}
+    job = [*PROGRAM, "lock", "locale", "--", "sh", "-c", "echo ${LC_CTYPE-None}"]
+    assert subprocess.check_output(job, env=variables, text=True, timeout=60) == f"{given}\n"
+
+
+def test_a_standby_survives_sighup(launch):
+    holder = launch("lock hup", "echo; cat")
+    words(holder)
+    standby = launch("lead hup", "echo elected")
+    eventually(lambda: scope("hup")["waiters"], within_s=60, what="a waiter")
+    standby.send_signal(signal.SIGHUP)
+    holder.stdin.close()
+    assert words(standby) == ["elected"]
 
 
 def test_mistakes_leave_the_scope_free(node):
