@@ -143,7 +143,7 @@ class Dispatcher:
 
     def _start(self, operations: list[Operation]) -> Batch:
         attempts = [
-            attempt_of(each, each.attempt + 1, age_ns(each, self._latest_time_ns(each)) if each.attempt else 0)
+            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.lost or each.unsure else 0)
             for each in operations
         ]
         batch = Batch(operations, attempts)
@@ -205,6 +205,9 @@ class Dispatcher:
         begun_ns = self._managed.measures.begun(batch.attempts)
         self._context.runtime.run(execute, completed)
 
+    def _age_ns(self, operation: Operation) -> int:
+        return age_ns(operation, self._latest_time_ns(operation))
+
     def _latest_time_ns(self, operation: Operation) -> int:
         """The time to check a horizon against: while clocks disagree, the later one is the safe one."""
         inherited = operation.term != self._authority.token.term
@@ -215,6 +218,8 @@ class Dispatcher:
         if operation.lost >= self._policy.of(operation.effect).lost_max:
             # A command whose leaders keep dying may be what kills them.
             return "too many attempts were lost with their leader; it may have been applied"
+        if operation.unsure and self._resource.guarantee is Guarantee.NAKED:
+            return "an attempt may have been applied, and the resource would not recognise a repeat"
         if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._latest_time_ns(operation)):
             return "an attempt may have been applied, and its idempotency key may have expired"
         return ""
@@ -390,21 +395,7 @@ class Dispatcher:
             callback()
         if self._held or self._refused or self._suspects:
             self._forget([operation for operation in batch.operations if operation.state in TERMINAL])
-        if batch.released:
-            return  # All succeeded, lanes were released at once.
-        lanes: dict[str, list[Operation]] = {}
-        for operation in batch.operations:
-            open_still = operation.state not in TERMINAL
-            if operation.state is OperationState.DEAD:
-                self.queue.died(operation)
-            if operation.lane:
-                returned = lanes.setdefault(operation.lane, [])
-                if open_still:
-                    returned.append(operation)
-            elif open_still:
-                self.queue.offer(operation)
-        for lane, returned in lanes.items():
-            self.queue.release_lane(lane, returned)
+        self.queue.release(batch.operations, lanes_released=batch.released)
 
     def _forget(self, ended: Sequence[Operation]) -> None:
         for operation in ended:

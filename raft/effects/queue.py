@@ -1,12 +1,16 @@
 """Decides which commands of a resource may start next. No I/O.
 
 Each tenure rebuilds the queue from the replicated state, so a failover loses nothing.
+
+A command must never be handed out twice for one attempt, or its effect would run twice. Deadlines and operators change
+commands while they are queued or in a batch, and may offer them again. Two rules make that harmless: the ready queue
+holds each item at most once, and a command that was taken cannot be queued until its batch releases it.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Collection
 from itertools import chain, islice
 from typing import Any
@@ -35,8 +39,10 @@ class DispatchQueue:
         self._dead_blocks = dead_blocks
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
-        self._ready: deque[Operation | str] = deque()
+        self._ready: OrderedDict[Operation | str, None] = OrderedDict()
         """Operations without a lane, and the names of lanes that are ready."""
+        self._taken: set[Operation] = set()
+        """The operations of batches that have not been released."""
         self._lanes: dict[str, deque[Operation]] = {}
         self._busy: set[str] = set()
         self._waiting: list[tuple[int, int, int, Operation | str]] = []
@@ -60,6 +66,8 @@ class DispatchQueue:
     def offer(self, operation: Operation) -> None:
         """Add an unfinished operation. Those of one lane must arrive in place order."""
         self.may_collect = 0 if operation.deadline_ns else self.may_collect - 1
+        if operation in self._taken:
+            return
         name = operation.lane
         if not name:
             if self.startable(operation):
@@ -78,7 +86,7 @@ class DispatchQueue:
             self._waited += 1
             heapq.heappush(self._waiting, (due_ns, operation.place, self._waited, item))
         else:
-            self._ready.append(item)
+            self._ready[item] = None
 
     def _enter_lane(self, name: str) -> None:
         """Mark an idle lane as ready, waiting or blocked, or remove it if it is empty."""
@@ -184,13 +192,13 @@ class DispatchQueue:
         batch: list[Operation] = []
         ready, room = self._ready, BATCH_BYTES_MAX
         while ready and len(batch) < limit and room > 0:
-            if isolated and self._head_id(ready[0]) in isolated:
+            if isolated and self._head_id(next(iter(ready))) in isolated:
                 if batch:
                     break
                 limit = 1
-            item = ready.popleft()
+            item, _ = ready.popitem(last=False)
             if not isinstance(item, str):
-                if self.startable(item):
+                if self._may_start(item):
                     batch.append(item)
                     room -= len(item.payload)
                 continue
@@ -208,6 +216,7 @@ class DispatchQueue:
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)
+        self._taken.update(batch)
         backlog = ready or len(batch) >= limit or any(self._lanes.get(each.lane) for each in batch if each.lane)
         self.may_collect = 0 if backlog else limit
         return batch
@@ -219,10 +228,27 @@ class DispatchQueue:
     def _may_start(self, operation: Operation) -> bool:
         return due_of(operation) <= self._now_ns and self.startable(operation)
 
+    def release(self, batch: list[Operation], *, lanes_released: bool = False) -> None:
+        """A batch has ended: queue its unfinished operations again. With ``lanes_released``, all have succeeded."""
+        self._taken.difference_update(batch)
+        lanes: dict[str, list[Operation]] = {}
+        for operation in () if lanes_released else batch:
+            if operation.state is _DEAD:
+                self.died(operation)
+            unfinished = [] if operation.state in TERMINAL else [operation]
+            if operation.lane:
+                lanes.setdefault(operation.lane, []).extend(unfinished)
+            elif unfinished:
+                self.offer(operation)
+        for name, returned in lanes.items():
+            self.release_lane(name, returned)
+
     def release_lane(self, name: str, returned: list[Operation]) -> None:
         """Release a busy lane. ``returned`` are its unfinished operations, in order, which go back to the front."""
         self._busy.discard(name)
         self._lanes[name].extendleft(reversed(returned))
+        if any(each.place != each.index for each in returned):  # It may have been redriven while it was in the batch.
+            self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.place))
         self._enter_lane(name)
 
     def wake(self, cluster_time_ns: int) -> None:
@@ -231,8 +257,8 @@ class DispatchQueue:
             self._now_ns = cluster_time_ns
         while self._waiting and self._waiting[0][0] <= cluster_time_ns:
             due_ns, place, _, item = heapq.heappop(self._waiting)
-            if isinstance(item, str) or (item.place, due_of(item)) == (place, due_ns):
-                self._ready.append(item)
+            if isinstance(item, str) or ((item.place, due_of(item)) == (place, due_ns) and item not in self._taken):
+                self._ready[item] = None
                 self.may_collect = 0
 
     def next_wake_ns(self) -> int:

@@ -107,6 +107,38 @@ def test_s52_what_died_behind_a_head_that_stands_is_redriven_behind_everything(d
     assert taken(queue) == []
 
 
+@pytest.mark.parametrize("lane", ["", "k"])
+@pytest.mark.parametrize("in_batch", [False, True])
+def test_a_redriven_command_is_taken_once(lane: str, in_batch: bool) -> None:
+    queue = DispatchQueue(frozenset({"credit"}))
+    letter, other = operation(1, lane), operation(2, lane)
+    queue.offer(letter)
+    queue.offer(other)
+    batch = queue.take(1) if in_batch else []
+    letter.state = OperationState.DEAD
+    queue.changed(letter)
+    letter.state, letter.place = OperationState.COMMITTED, 10
+    queue.redriven(letter)
+    queue.release(batch)
+    found = taken(queue)
+    assert (found if lane else sorted(found, reverse=True)) == [2, 1]
+    assert taken(queue) == []
+
+
+def test_a_command_resolved_for_a_retry_is_taken_once() -> None:
+    queue = DispatchQueue(frozenset({"credit"}))
+    queue.offer(resolved := operation(1))
+    resolved.state, resolved.next_try_ns = OperationState.RETRY_WAIT, 5
+    queue.changed(resolved)
+    queue.changed(resolved)
+    assert taken(queue) == []
+    queue.wake(5)
+    assert taken(queue) == [1]
+    queue.changed(resolved)
+    queue.wake(6)
+    assert taken(queue) == []
+
+
 @pytest.mark.parametrize("seed", range(80))
 def test_random_use_against_a_model(seed: int) -> None:
     """Nothing is lost, nothing twice under way, lanes in order and one at a time."""
@@ -142,7 +174,6 @@ def test_random_use_against_a_model(seed: int) -> None:
         elif under_way:
             batch = under_way.pop(chance.randrange(len(under_way)))
             failed: set[str] = set()
-            returned: dict[str, list[Operation]] = {}
             for each in batch:
                 if each.lane and each.lane in failed:
                     each.state = OperationState.COMMITTED
@@ -152,14 +183,7 @@ def test_random_use_against_a_model(seed: int) -> None:
                     failed.add(each.lane)
                 else:
                     each.state = OperationState.SUCCEEDED
-                if each.lane:
-                    returned.setdefault(each.lane, [])
-                    if each.state not in TERMINAL:
-                        returned[each.lane].append(each)
-                elif each.state not in TERMINAL:
-                    queue.offer(each)
-            for lane, back in returned.items():
-                queue.release_lane(lane, back)
+            queue.release(batch)
         now += chance.randint(0, 5)
     # All come to their end.
     for batch in under_way:
