@@ -121,6 +121,8 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"resolve {content['id']} as {content['finding']}" + _note(content)
         case "expiry":
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
+        case "uncertain":
+            return f"possibly executed at {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "level" | "token.create" | "token.revoke" | "cert.revoke":
             return f"{content['type']} {content.get('level') or content.get('name') or content['serial']}"
         case name if name.startswith("lease."):

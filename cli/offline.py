@@ -19,7 +19,8 @@ from ..storage.disk import RealDisk
 from ..storage.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.identity import read_identity
 from ..storage.reader import read_log
-from ..storage.snapshot_files import Owner
+from ..storage.recovery import Recovered
+from ..storage.snapshot_files import Owner, SnapshotFile
 from ..storage.snapshots import check_log_follows, find_newest, verified
 from .output import Column
 
@@ -97,14 +98,9 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
     Raises DirectoryMismatch, StorageCorrupt, StorageFormatUnknown, StorageError; NotFound for a log in which
     nothing is known to be committed.
     """
-    root, disk = path.absolute(), RealDisk()
-    identity = read_identity(disk, root)
-    # Read the log first: a snapshot that a running node publishes in between leaves no gap.
-    log = read_log(root, disk)
-    owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
-    file = find_newest(disk, root / SNAPSHOTS, owner) if is_directory(disk, root / SNAPSHOTS) else None
+    disk = RealDisk()
+    identity, log, file = _read_directory(disk, path.absolute())
     base = None if file is None else file.label
-    check_log_follows(root / SNAPSHOTS, base, log)
     if file is not None and log.commit_index <= file.label.last_index:
         return identity, SavedState(file.label, verified(disk, file), max(log.last_index, file.label.last_index))
     if not log.commit_index:
@@ -117,6 +113,29 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
     committed = [entry for entry in log.entries if applier.last_applied < entry.index <= log.commit_index]
     applier.apply(committed)
     return identity, SavedState(_label(identity, base, committed), applier.capture(), log.last_index)
+
+
+def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
+    """The outbox after the log up to ``last_index``, committed or not, as a forced recovery would keep it."""
+    disk = RealDisk()
+    _, log, file = _read_directory(disk, path.absolute())
+    machine, _, applier = machines()
+    if file is not None:
+        applier.adopt(applier.prepare(verified(disk, file)), file.label.last_index)
+    entries = [each for each in log.entries if applier.last_applied < each.index <= last_index]
+    if entries:  # Only the application can apply its own entries, and the outbox does not depend on them.
+        applier.apply([each._replace(data=b"") if each.kind == EntryKind.EMBEDDED else each for each in entries])
+    return machine
+
+
+def _read_directory(disk: RealDisk, root: Path) -> tuple[Identity, Recovered, SnapshotFile | None]:
+    identity = read_identity(disk, root)
+    # Read the log first: a snapshot that a running node publishes in between leaves no gap.
+    log = read_log(root, disk)
+    owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
+    file = find_newest(disk, root / SNAPSHOTS, owner) if is_directory(disk, root / SNAPSHOTS) else None
+    check_log_follows(root / SNAPSHOTS, None if file is None else file.label, log)
+    return identity, log, file
 
 
 def _label(identity: Identity, base: Snapshot | None, entries: list[Entry]) -> Snapshot:

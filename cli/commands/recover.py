@@ -15,8 +15,9 @@ from ...raft.node.admin.members import configuration_json
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
 from ...storage.formatting import IDENTITY
 from ..app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
-from ..offline import MEMBERS, members_text
+from ..offline import MEMBERS, members_text, surviving_outbox
 from ..output import Column, Columns
+from ..restore_warnings import restore_warnings
 from .cluster import parse_nodes
 from .parameters import incarnation_option
 
@@ -60,7 +61,8 @@ def recover(
 
     prospect = look(data_dir, incarnation=incarnation or 0)
     configuration = configure(prospect)
-    warnings = consequences(prospect)
+    inherited = restore_warnings(surviving_outbox(data_dir, prospect.last_index))
+    warnings = consequences(prospect) + ([] if prospect.resumed else inherited.lines)
     if not dry_run:
         # Root gives the new files to the directory's owner. Another user cannot.
         if os.geteuid() not in (0, owner := (data_dir / IDENTITY).stat().st_uid):
@@ -87,6 +89,7 @@ def recover(
         "last_term": prospect.last_term,
         "previous_configuration": configuration_json(prospect.configuration),
         "configuration": configuration_json(configuration),
+        "uncertain": inherited.uncertain,
         "warnings": warnings,
     }
     columns: Columns = [
@@ -124,7 +127,7 @@ def consequences(prospect: Prospect) -> list[str]:
         found.append(
             f"{which} not known to be committed on {node} and will be: others "
             "may have committed other entries in their place, which are lost, and clients may have been told that "
-            "these commands were not executed"
+            "these commands were not executed; a cancellation or failure among them may be wrong"
         )
     old = prospect.identity.incarnation
     found.append(

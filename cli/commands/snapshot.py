@@ -20,6 +20,7 @@ from ...transport.client.backup import Backup, backup_of, new_label
 from ..app import PATH, Session, UsageProblem, subcommand
 from ..offline import MEMBERS, committed_state, counts_of, label_json, read_contents
 from ..output import Column, Columns
+from ..restore_warnings import restore_warnings
 from .cluster import parse_nodes
 from .parameters import data_dir_option, incarnation_option
 
@@ -201,6 +202,9 @@ def restore(
     disk, found = _open(file)
     members = None if nodes is None else parse_nodes(nodes)
     configuration = restored_configuration(found.label.snapshot.configuration, members)
+    inherited = restore_warnings(read_contents(verified_backup(disk, found), found.label.snapshot.last_index)[0])
+    for warning in inherited.lines:
+        session.render.warning(warning)
     made = restore_directory(
         directory,
         found,
@@ -225,6 +229,8 @@ def restore(
         "incarnation": made.identity.incarnation,
         "instance_id": made.identity.instance_id,
         **label_json(made.snapshot),
+        "uncertain": inherited.uncertain,
+        "warnings": inherited.lines,
         "next": commands,
     }
     columns: Columns = ["directory", "cluster=cluster_id", "node", "incarnation", "index", "term", MEMBERS]

@@ -9,6 +9,7 @@ from enum import StrEnum
 from ..outbox.codec import OutcomeRow
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Verdict
+from ..outbox.uncertainty import UNRECORDED
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, Randomness
 from .batch import storable
 
@@ -89,6 +90,9 @@ class ActivationPolicy:
 def began_ns(operation: Operation) -> int:
     """A lower bound on the time of the first attempt since the last redrive. Earlier attempts were not applied."""
     rows = operation.history
+    if any(row.note == UNRECORDED and row.index > operation.place for row in rows):
+        redriven_ns = max((row.time_ns for row in rows if row.index == operation.place), default=0)
+        return max(operation.submitted_ns, operation.not_before_ns, redriven_ns)
     if operation.place != operation.index:
         rows = [row for row in rows if row.index >= operation.place]
         # Trimming a long history may have removed those attempts.
@@ -103,7 +107,7 @@ def began_ns(operation: Operation) -> int:
 
 def age_ns(operation: Operation, cluster_time_ns: int) -> int:
     """Time since the resource may first have seen the idempotency key; 0 if no attempt can have been applied."""
-    if not operation.attempt or not (operation.unsure or operation.lost):
+    if not (operation.unsure or operation.lost):
         return 0
     return cluster_time_ns - began_ns(operation)
 

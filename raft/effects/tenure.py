@@ -18,6 +18,7 @@ from .deadlines import Deadlines
 from .proposing import propose
 from .resource_session import ResourceSession
 from .timeouts import ASK_TIMEOUT_S
+from .unrecorded import UnrecordedAttempts
 
 _IN_DOUBT = OperationState.IN_DOUBT
 
@@ -39,6 +40,8 @@ class Tenure:
         self._activated: list[ResourceSession] = []
         self._recorded: list[str] = []
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
+        self._unrecorded: UnrecordedAttempts | None = None
+        self._last_applied = 0
         self._sessions = {
             name: ResourceSession(
                 name,
@@ -56,17 +59,19 @@ class Tenure:
     def entries_applied(self, last_applied: int) -> list[str]:
         """Advance activation. Returns the resources whose queues were just filled, and so include these entries."""
         if not self.recovered:
+            self._last_applied = last_applied
             for session in self._sessions.values():
                 session.enter(ActivationState.RECOVERING)
             if last_applied < self._term_start_index:
                 return []
+            if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
+                return []  # Which commands an earlier incarnation may have executed depends on the time.
             # The term's no-op is applied, and with it everything that earlier leaders committed.
             self.recovered = True
             self._stages.reached("catch-up", self._context.clock.monotonic_ns())
             # Before any activation, which would put these commands in doubt or repeat them.
             self._context.late.propose(self._context.node_loop)
-            for pending in self._context.machine.pending.values():
-                self._deadlines.watch(pending.values())
+            self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
             for session in self._sessions.values():
                 session.claim()
         filled = []
@@ -80,13 +85,14 @@ class Tenure:
         return filled
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        was_recovered = self.recovered  # Otherwise recovery itself sees the commands among these entries.
         filled = self.entries_applied(entries[-1].index)
         if not any(results):
             return
         for entry, result in zip(entries, results, strict=True):
             if type(result) is SubmitResult and not result.replayed and not result.reused:
                 operation = result.operation
-                if operation.deadline_ns and self.recovered:
+                if operation.deadline_ns and was_recovered:
                     self._deadlines.watch((operation,))
                 session = self._sessions.get(operation.resource)
                 if session is not None and session.filled and session.name not in filled:
@@ -114,7 +120,9 @@ class Tenure:
     # -- operator requests ------------------------------------------------------------------------
 
     def hold(self, operation: Operation) -> None:
-        """See :meth:`Dispatcher.hold`."""
+        """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
+        if self._unrecorded is not None:
+            self._unrecorded.before_cancel(operation)
         session = self._sessions.get(operation.resource)
         if session is not None:
             session.dispatcher.hold(operation)
@@ -147,6 +155,10 @@ class Tenure:
 
     def pump(self) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
+        if self._unrecorded is not None:
+            self._unrecorded.pump()
+        elif self._last_applied >= self._term_start_index:
+            self.entries_applied(self._last_applied)  # It was waiting for the time.
         if self.recovered and self._sessions:  # Without resources there is nothing to retain.
             self._deadlines.settle(self._context.retention)
         earliest = self._deadlines.pump(self._context.node_loop.cluster_time_ns()) if self.recovered else 0

@@ -32,9 +32,10 @@ PENDING_MAX = 200_000
 
 _DONE = int(AnswerStatus.DONE)
 _UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
-_IN_DOUBT, _LEADER = OperationState.IN_DOUBT, Role.LEADER
+_IN_DOUBT, _DEAD, _LEADER = OperationState.IN_DOUBT, OperationState.DEAD, Role.LEADER
 _UNSUCCESSFUL = TERMINAL - {OperationState.SUCCEEDED}
 _STATE_NAMES = {state: state.value for state in OperationState}
+_LAGGING = "but this node is not up to date"
 _UNCOMMITTED = "leadership was lost before it committed"
 
 
@@ -101,8 +102,9 @@ class ClientService(LoopObserver):
                 if authorize is not None:
                     authorize(command)
                 operation = known.get(command.operation_id)
-                if operation is not None:
+                if operation is not None and operation.state is not _DEAD:
                     # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
+                    # "Dead" means not applied, yet a redrive can change it. So only the log may give that answer.
                     same = operation.digest == digest(command)
                     self._answer_submission(key, SubmitResult(operation, same, not same))
                 elif len(body) > entry_bytes_max:  # The core would refuse the whole batch.
@@ -284,9 +286,14 @@ class ClientService(LoopObserver):
     def _answer_waiters(self, settled: list[Operation]) -> None:
         """Answer the clients that wait for these commands, which finished or went in doubt."""
         waiters_of, answers = self._done_waiters.pop, self._answers
+        raft = self._loop.raft
+        # A node that is catching up may pass through a "dead" that had been redriven before the client asked.
+        current = raft.role is _LEADER and self._machine.last_applied >= raft.term_start_index
         for operation in settled:
             for connection, request_id, replayed in waiters_of(operation.index, ()):
-                if operation.state in TERMINAL:
+                if operation.state is _DEAD and not current:
+                    answers[connection].append(_unknown_answer(request_id, operation, replayed, _LAGGING))
+                elif operation.state in TERMINAL:
                     answers[connection].append(_done_answer(request_id, operation, replayed))
                 else:
                     answers[connection].append(_unknown_answer(request_id, operation, replayed, _doubt(operation)))

@@ -29,6 +29,7 @@ DISCARD = 9
 EXPIRY = 10
 TICK = 11
 RETENTION = 12
+UNCERTAIN = 13
 
 INTERVENTIONS = {CANCEL: "cancel", REDRIVE: "redrive", RESOLVE: "resolve", DISCARD: "discard", EXPIRY: "deadline"}
 """The entry types that change a command other than by an attempt, with their names in metrics."""
@@ -157,6 +158,16 @@ class Expiry(NamedTuple):
     indexes: list[int]
 
 
+class Uncertain(NamedTuple):
+    """These operations may have been executed without a record in the log. From feature level 3."""
+
+    resource: str
+    token: FencingToken
+    indexes: list[int]
+    in_doubt: bool
+    """Whether they go in doubt, because the resource would not recognise a repeat."""
+
+
 class Tick(NamedTuple):
     """Only advances cluster time."""
 
@@ -193,6 +204,7 @@ OutboxEntry = (
     | Expiry
     | Tick
     | Retention
+    | Uncertain
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -209,6 +221,7 @@ _KIND_OF: dict[type, int] = {
     Expiry: EXPIRY,
     Tick: TICK,
     Retention: RETENTION,
+    Uncertain: UNCERTAIN,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {

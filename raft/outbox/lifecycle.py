@@ -308,6 +308,8 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     if state.level >= 3:
         record_fenced_term(state, activation)
     arrows = TRANSITIONS[trigger]
+    # One more attempt shows whether a cancelled command was applied, but only a fenced resource can answer that.
+    repeats_cancelled = activation.guarantee == FENCED and state.level >= 3
     changed = []
     for operation in state.pending.get(resource, {}).values():
         after = arrows.get(operation.state)
@@ -316,7 +318,7 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         begin_change(state, operation)
         operation.lost += 1
         operation.unsure |= activation.guarantee != FENCED
-        if operation.cancel_ns and operation.unsure:  # Not at a fenced resource.
+        if operation.cancel_ns and operation.unsure and not repeats_cancelled:
             after = OperationState.IN_DOUBT  # It must not be retried, and may have been applied.
         note = f"{activation.holder} took over from token {operation.token}"
         finish_change(state, entry, operation, after, operation.attempt, token, note)

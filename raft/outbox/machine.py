@@ -15,7 +15,7 @@ from google_crc32c import extend as crc_extend
 
 from ..core.contents import Contents
 from ..core.entry import Entry
-from . import codec, lifecycle, operator_requests, retention
+from . import codec, lifecycle, operator_requests, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
@@ -40,6 +40,7 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.EXPIRY: operator_requests.apply_expiry,
     codec.TICK: lambda state, entry, tick: None,  # Only advances cluster time.
     codec.RETENTION: retention.apply_retention,
+    codec.UNCERTAIN: uncertainty.apply_uncertain,
 }
 
 

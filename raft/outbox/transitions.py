@@ -69,6 +69,10 @@ class Trigger(StrEnum):
     """A new leader holds the fence, and may dispatch its predecessor's commands again."""
     TAKE_OVER_NAKED = "take-over-naked"
     """A takeover without a fence or key: an operator or a query must resolve the command."""
+    UNCERTAIN = "uncertain"
+    """An earlier incarnation may have executed the command. The resource would recognise a repeat."""
+    UNCERTAIN_NAKED = "uncertain-naked"
+    """The same at a resource that would not."""
     CANCEL = "cancel"
     CANCEL_LATER = "cancel-later"
     """Cancel as soon as the running attempt is known not to have been applied."""
@@ -110,6 +114,8 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
     Trigger.DOUBT: {_DISPATCHED: _IN_DOUBT},
     Trigger.TAKE_OVER: {_DISPATCHED: _COMMITTED},
     Trigger.TAKE_OVER_NAKED: {_DISPATCHED: _IN_DOUBT},
+    Trigger.UNCERTAIN: {_COMMITTED: _COMMITTED, _RETRY_WAIT: _RETRY_WAIT, _DEAD: _DEAD},
+    Trigger.UNCERTAIN_NAKED: {_COMMITTED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT, _DEAD: _DEAD},
     Trigger.CANCEL: {_COMMITTED: _CANCELLED, _RETRY_WAIT: _CANCELLED},
     Trigger.CANCEL_LATER: {_COMMITTED: _COMMITTED, _DISPATCHED: _DISPATCHED, _RETRY_WAIT: _RETRY_WAIT},
     Trigger.CANCEL_UNSURE: {_COMMITTED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT},

@@ -283,6 +283,20 @@ def test_a_restore_ends_old_grants_and_raises_the_tokens_of_old_waiters(world):
     assert (old.cancelled, old.leader.expires_in_s, new.leader.token.incarnation) == (True, 0, 2)
 
 
+def test_a_holder_that_the_recovered_cluster_does_not_know_gives_up_at_once(world):
+    world.run_for(SECOND)
+    world.kill("n1")
+    old = Worker(world, "old", ttl_s=600)
+    world.run_until(lambda: old.leader)
+    world.kill("n2")
+    world.kill("n3")
+    force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n1", {}, ()), disk=world.hosts["n1"].disk)
+    world.start("n1")
+    world.elect()
+    world.run_for(SECOND)
+    assert old.cancelled
+
+
 def test_what_the_log_shows_of_a_lease_does_not_let_another_client_use_it(world):
     token = str(Worker(world).leader.token)
     [key] = world.leader().applier.coordination.state.leases

@@ -30,6 +30,7 @@ from fencepost.raft.outbox.codec import (
     Retention,
     StageSeconds,
     Tick,
+    Uncertain,
     encode,
 )
 from fencepost.raft.outbox.invariants import check, check_step, view
@@ -119,6 +120,8 @@ class Walk:
             attempt = known.attempt if known is not None and asked else 0
             result = b"done"
             return Resolve(name, chance.randint(0, 2), attempt, token if asked else None, result, "looked")
+        if kind < 0.88:
+            return Uncertain(resource, token, [each.index for each in self.machine.in_order][-8:], resource == "mail")
         if kind < 0.95:
             return Expiry(resource, token, list(self.machine.pending.get(resource, {})))
         if kind < 0.97:

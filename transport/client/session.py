@@ -207,7 +207,9 @@ class Session:
                     backoff.reset()
                 except FencepostError:
                     await asyncio.sleep(backoff.next_s())
-                    numbers = [claim.number for claim in self._claims.values() if claim.queued and not claim.token]
+                    # News may have been missed. A holder must ask too: the cluster may come back from a backup
+                    # that lacks its lease, and give the scope to another long before the next regular renewal.
+                    numbers = [claim.number for claim in self._claims.values() if claim.queued]
                 for number in numbers:
                     if (claim := self._claims.get(number)) and claim.queued:
                         self._enqueue(self._keep_alives, claim)

@@ -16,6 +16,7 @@ from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Red
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ...outbox.transitions import Finding
+from ...outbox.uncertainty import UNRECORDED
 from ...ports import Answered, Found
 from ...values import suggested
 from ..loop import RaftLoop
@@ -90,6 +91,7 @@ class CommandCalls:
         call = self._call(parameters, reply, operation, "redriven")
         entry = Redrive(operation.operation_id, note)
         doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
+        doubtful = doubtful or operation.rows[-1].note == UNRECORDED  # It may have been redriven before a restore.
         if not doubtful or parameters.get("not_applied"):
             self._propose(call, operation, entry, "redriven")
             return
@@ -240,7 +242,7 @@ def _redrive_unsafe(operation: Operation) -> WrongState:
     resolve = suggested("command resolve", operation.operation_id, "--as done --note TEXT")
     return _wrong(
         operation,
-        "an attempt may have been applied at its old place, and may not be recognised at a new one",
+        "an attempt may have been applied, and the resource may not recognise a repeat",
         f"check the resource; if it was not applied:  {redrive};  if it was:  {resolve}",
     )
 

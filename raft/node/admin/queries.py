@@ -15,6 +15,7 @@ from ...core.token import token_json
 from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import TERMINAL, Operation, OperationState
+from ...outbox.uncertainty import incarnation_start, may_have_been_applied
 from ...values import json_or_text
 from ..loop import RaftLoop
 from ..reads import Consistency
@@ -204,7 +205,7 @@ class NodeQueries:
         body["deadline_ns"] = operation.deadline_ns or None
         body["next_try_ns"] = operation.next_try_ns or None
         body["cancel_asked_ns"] = operation.cancel_ns or None
-        body["may_have_been_applied"] = operation.unsure or operation.state is OperationState.IN_DOUBT
+        body["may_have_been_applied"] = self._may_have_been_applied(operation)
         body["waiting_reason"] = "" if operation.state in TERMINAL else self.waiting_reason(operation)
         body["history"] = [
             {
@@ -241,6 +242,11 @@ class NodeQueries:
             "result": json_or_text(operation.result),
             "error": operation.error or None,
         }
+
+    def _may_have_been_applied(self, operation: Operation) -> bool:
+        term = self.loop.raft.current_term
+        start = incarnation_start(self.machine, self.identity["incarnation"], term, self.loop.cluster_time_ns())
+        return may_have_been_applied(self.machine, operation, start, term)
 
     def command_list(self, parameters: dict[str, Any]) -> dict[str, Any]:
         state, resource, effect, lane = (parameters.get(name) for name in ("state", "resource", "effect", "lane"))

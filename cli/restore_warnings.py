@@ -1,0 +1,51 @@
+"""What an operator must know before a cluster continues from an old state, after a restore or forced recovery."""
+
+from __future__ import annotations
+
+import time
+from typing import NamedTuple
+
+from ..raft.outbox.machine import OutboxMachine
+from ..raft.outbox.operation import OperationState
+
+_TREATMENT = {
+    "fenced": "they are sent again, and the resource skips those that it has applied",
+    "keyed": "they are sent again within the resource's horizon, and go in doubt beyond it",
+    "naked": "they go in doubt: check each at the resource, then use  fencepost command resolve",
+    "": "they are treated according to the resource's guarantee",
+}
+
+
+class RestoreWarnings(NamedTuple):
+    uncertain: dict[str, int]
+    """By resource: how many unfinished commands the old cluster may have executed."""
+    lines: list[str]
+
+
+def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
+    now_ns = max(time.time_ns(), machine.cluster_time_ns)
+    uncertain, lines, expired = {}, [], 0
+    for resource, pending in sorted(machine.pending.items()):
+        due = [each for each in pending.values() if each.not_before_ns <= now_ns]
+        expired += sum(0 < each.deadline_ns <= now_ns and each.state is not OperationState.IN_DOUBT for each in due)
+        if due:
+            uncertain[resource] = len(due)
+            active = machine.tokens.get(resource)
+            lines.append(
+                f"unfinished commands of {resource} that may have been executed since: {len(due):,}; "
+                + _TREATMENT[active.guarantee if active else ""]
+            )
+    if expired and machine.level < 3:
+        lines.append(f"commands past their deadline: {expired:,}; they wait until you run  fencepost cluster upgrade")
+    if dead := sum(map(len, machine.dead.values())):
+        lines.append(f"dead letters that may have been redriven since: {dead:,}; check them before you redrive")
+    if any(machine.pending.values()):
+        lines.append("later cancellations are lost, so those commands will run unless you cancel them again")
+    if any(each.guarantee == "naked" for each in machine.tokens.values()):
+        lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
+    if machine.level >= 2:
+        lines.append(
+            "leases granted since are unknown: a holder stops once it reaches the new cluster; "
+            "stop the holders that cannot, or wait for their TTL, before you start the nodes"
+        )
+    return RestoreWarnings(uncertain, lines)

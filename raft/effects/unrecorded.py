@@ -1,0 +1,111 @@
+"""Records that commands may have been executed without a trace in the log (see ``raft.outbox.uncertainty``).
+
+A leader proposes these entries before any claim, expiry or cancellation of its term, so they are applied first.
+
+Below feature level 3 there is no entry for this. The leader then records an attempt that it does not execute, with an
+unknown outcome. That is impossible once a command's deadline has passed, so such a command waits, neither expired nor
+cancelled, until the level is raised. Dead letters are only marked then, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from ..core.level import LevelTooLow
+from ..core.token import FencingToken
+from ..logs import get_logger
+from ..outbox.bookkeeping import is_fenced
+from ..outbox.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
+from ..outbox.operation import Operation
+from ..outbox.operator_requests import waits_for_its_dispatch, was_fenced
+from ..outbox.transitions import Verdict
+from ..outbox.uncertainty import UNRECORDED, incarnation_start
+from ..ports import Guarantee
+from .context import EffectsContext
+from .proposing import propose
+
+_LOG = get_logger("fencepost.effects")
+_UPGRADE = "fencepost cluster upgrade"
+
+MARKED_AT_ONCE = 256
+"""Commands in one entry."""
+
+
+class UnrecordedAttempts:
+    """Created once a leader has caught up. ``released`` receives the commands that may expire."""
+
+    def __init__(
+        self, context: EffectsContext, token: FencingToken, released: Callable[[list[Operation]], None]
+    ) -> None:
+        self._context = context
+        self._token = token
+        self._released = released
+        self._held: dict[int, Operation] = {}
+        """Inherited commands that wait for feature level 3, by index."""
+        loop = context.node_loop
+        self._start = start = incarnation_start(
+            context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns()
+        )
+        for resource, pending in context.machine.pending.items():
+            inherited = list(filter(start.inherited, pending.values())) if start.term else []
+            released([each for each in pending.values() if each.deadline_ns and not start.inherited(each)])
+            self._held |= {
+                index: each for index, each in context.machine.dead[resource].items() if start.inherited(each)
+            }
+            if inherited:
+                _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=len(inherited))
+                self._mark(inherited)
+        self.pump()
+
+    def pump(self) -> None:
+        if self._held and self._context.machine.level >= 3:
+            held, self._held = self._held, {}
+            for resource in dict.fromkeys(each.resource for each in held.values()):
+                self._mark(
+                    [each for each in held.values() if each.resource == resource and self._start.inherited(each)]
+                )
+
+    def before_cancel(self, operation: Operation) -> None:
+        """Below feature level 3, keep a cancellation from being definite without proof. Raises :class:`LevelTooLow`."""
+        machine, token = self._context.machine, self._token
+        if machine.level >= 3:
+            return
+        if self._start.inherited(operation) and operation.deadline_ns:
+            raise LevelTooLow(
+                f"command {operation.operation_id!r} may have been executed before the restore, "
+                "and recording that needs feature level 3; nothing was changed",
+                next_step=_UPGRADE,
+            )
+        earlier = operation.term < token.term and (operation.token is None or operation.token < token)
+        forgotten = is_fenced(machine, operation.resource) and not was_fenced(machine, operation)
+        if earlier and forgotten and not waits_for_its_dispatch(operation):
+            self._mark([operation])
+
+    def _mark(self, operations: list[Operation]) -> None:
+        """The operations are all of one resource."""
+        for first in range(0, len(operations), MARKED_AT_ONCE):
+            part = operations[first : first + MARKED_AT_ONCE]
+            propose(self._context.node_loop, *self._entries(part), applied=partial(self._marked, part))
+
+    def _entries(self, operations: list[Operation]) -> list[OutboxEntry]:
+        name, token = operations[0].resource, self._token
+        active, managed = self._context.machine.tokens.get(name), self._context.resources.get(name)
+        # An unknown or changed guarantee is safe here, because the dispatcher never repeats at a naked resource.
+        guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
+        naked = guarantee == Guarantee.NAKED
+        if self._context.machine.level >= 3:
+            return [Uncertain(name, token, [each.index for each in operations], naked)]
+        verdict = Verdict.IN_DOUBT if naked else Verdict.UNHEARD
+        attempts = [DispatchRow(each.index, each.attempt + 1) for each in operations]
+        outcomes = [OutcomeRow(*attempt, verdict, b"", UNRECORDED, 0) for attempt in attempts]
+        return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]
+
+    def _marked(self, operations: list[Operation]) -> None:
+        held = {each.index: each for each in operations if each.deadline_ns and self._start.inherited(each)}
+        self._released([each for each in operations if each.index not in held])
+        if held:
+            self._held |= held
+            _LOG.error(
+                "commands_wait_for_upgrade", resource=operations[0].resource, commands=len(held), next_step=_UPGRADE
+            )

@@ -1,0 +1,86 @@
+"""Commands that may have been executed although the log has no attempt on record.
+
+A restore or forced recovery starts a new incarnation from an old state. The previous incarnation went on after that
+state, and may have executed any command that was unfinished and due. The first leaders of the new incarnation therefore
+mark such commands as uncertain before anything else can happen to them. From then on the usual rules for an unanswered
+attempt apply: a fenced resource recognises a repeat, a keyed one does so within its horizon, and a naked one needs a
+query or an operator. A dead letter may have been redriven meanwhile, so it is marked too, and stays dead.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ..core.entry import Entry
+from .bookkeeping import begin_change, finish_change, is_current
+from .codec import Uncertain
+from .operation import TERMINAL, Operation, OperationState
+from .operator_requests import waits_for_its_dispatch, was_fenced
+from .state import OutboxState
+from .transitions import TRANSITIONS, Trigger
+
+UNRECORDED = "an attempt may have been applied without a record, for example before a restore"
+"""The note in the history of an uncertain command. It is replicated state, so it cannot be reworded."""
+
+_MARKABLE = TRANSITIONS[Trigger.UNCERTAIN]
+
+
+class IncarnationStart(NamedTuple):
+    """A term and a cluster time at which an incarnation had already begun."""
+
+    incarnation: int
+    term: int
+    time_ns: int
+
+    def inherited(self, operation: Operation) -> bool:
+        """Whether an earlier incarnation may have executed this command, and this one has not noted that."""
+        if operation.term >= self.term or operation.state not in _MARKABLE or operation.not_before_ns > self.time_ns:
+            return False
+        return not any(row.token and row.token.incarnation == self.incarnation for row in operation.rows)
+
+
+def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: int) -> IncarnationStart:
+    """The earliest point of this incarnation that the state remembers, or else the current ``term`` and ``now_ns``.
+
+    A point that is later than the true start can only make more commands uncertain. The first incarnation inherits
+    nothing.
+    """
+    if incarnation == 1:
+        return IncarnationStart(1, 0, 0)
+    events = [(each.election.token, each.time_ns) for each in state.elections]
+    events += [(each.activation.token, each.time_ns) for each in state.activations]
+    points = [(token.term, time_ns) for token, time_ns in events if token.incarnation == incarnation]
+    return IncarnationStart(incarnation, *min(points, default=(term, now_ns)))
+
+
+def may_have_been_applied(state: OutboxState, operation: Operation, start: IncarnationStart, term: int) -> bool:
+    """Whether an attempt with an unknown outcome may have taken effect. ``term`` is the current term."""
+    if operation.unsure or start.inherited(operation):
+        return True
+    if operation.state in TERMINAL:
+        return False
+    if operation.state in (OperationState.DISPATCHED, OperationState.IN_DOUBT):
+        return True
+    if operation.term == term or (operation.token is not None and operation.token.term == term):
+        return False
+    # An earlier leader may have executed it at a fenced resource, where effects do not wait for their dispatch entry.
+    return operation.lost > 0 or (was_fenced(state, operation) and not waits_for_its_dispatch(operation))
+
+
+def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[Operation]:
+    if not is_current(state, entry, uncertain.resource, uncertain.token):
+        return []
+    arrows = TRANSITIONS[Trigger.UNCERTAIN_NAKED if uncertain.in_doubt else Trigger.UNCERTAIN]
+    changed = []
+    for index in uncertain.indexes:
+        operation = state.by_index.get(index)
+        if operation is None or operation.state not in arrows:
+            continue
+        after = arrows[operation.state]
+        begin_change(state, operation)
+        operation.unsure = True
+        if after is OperationState.IN_DOUBT:
+            operation.next_try_ns, operation.error = 0, UNRECORDED
+        finish_change(state, entry, operation, after, operation.attempt, uncertain.token, UNRECORDED)
+        changed.append(operation)
+    return changed

@@ -1,0 +1,137 @@
+"""Commands that were executed without a record in the log: before a restore, or by a leader that died."""
+
+import pytest
+
+from fencepost.jepsen.sim import node as sim_node
+from fencepost.jepsen.sim.node import DATA_DIRECTORY
+from fencepost.raft.effects.policy import DispatchPolicy
+from fencepost.raft.outbox.codec import Command, encode
+from fencepost.raft.outbox.state import EVENTS_KEPT
+from fencepost.raft.ports import AnswerStatus, Guarantee, SubmitRequest, Wait
+from fencepost.runtime.assembly import Settings
+from fencepost.storage.forcing import force_recovery, recovered_configuration
+
+from ..node.world import ResourceSpec, World
+
+S = 1_000_000_000
+
+
+@pytest.fixture(params=[2, 3])
+def level(request, monkeypatch):
+    monkeypatch.setattr(sim_node, "Settings", lambda **given: Settings(**{**given, "initial_level": request.param}))
+    return request.param
+
+
+def schedule(world, leader, name, *, in_s=0, deadline_in_s=0):
+    now = leader.loop.cluster_time_ns()
+    times = [now + round(seconds * S) if seconds else 0 for seconds in (in_s, deadline_in_s)]
+    request = SubmitRequest(
+        9000 + len(leader.machine.operations),
+        Wait.COMMITTED,
+        encode(Command(name, "ledger", "credit", "", b"{}", *times)),
+    )
+    leader.process.loop.call_soon(leader.service.submit, world.connection, [request])
+    world.until(lambda: name in leader.machine.operations)
+
+
+def lose_the_next_seconds(world, meanwhile=lambda: None):
+    """Stop n3, let the others go on for five seconds, and then continue from n3 alone."""
+    world.settle_log()
+    world.kill("n3")
+    meanwhile()
+    world.advance(5)
+    world.kill("n1")
+    world.kill("n2")
+    force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n3", {}, ()), disk=world.hosts["n3"].disk)
+    world.start("n3")
+    leader = world.active_leader()
+    world.advance(1)
+    return leader
+
+
+def executed(world):
+    return [name for _, name in world.specs[0].store.effects]
+
+
+@pytest.mark.parametrize(
+    ("guarantee", "horizon_s", "state", "sent"),
+    [
+        (Guarantee.NAKED, 0, "in-doubt", 0),
+        (Guarantee.KEYED, 2, "in-doubt", 0),
+        (Guarantee.KEYED, 60, "succeeded", 1),
+        (Guarantee.FENCED, 0, "succeeded", 1),
+    ],
+)
+def test_a_due_command_is_repeated_only_if_that_is_safe(level, guarantee, horizon_s, state, sent):
+    with World(ResourceSpec(guarantee=guarantee, dispatch=DispatchPolicy(horizon_ns=horizon_s * S))) as world:
+        old = world.lead("n1")
+        schedule(world, old, "due", in_s=1)
+        schedule(world, old, "later", in_s=12)
+        new = lose_the_next_seconds(world)
+        assert (new.operation("due").state, len(new.resource.sent_at), executed(world)) == (state, sent, ["due"])
+        assert not world.reply(new, "command.get", id="later")["may_have_been_applied"]
+        world.advance(10)
+        assert executed(world) == ["due", "later"]
+
+
+def test_commands_of_the_new_incarnation_stay_certain(level):
+    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
+        world.lead("n1")
+        schedule(world, lose_the_next_seconds(world), "new", in_s=1)
+        world.kill("n3")
+        world.advance(2)
+        world.start("n3")
+        world.until(lambda: world.nodes["n3"].operation("new").state == "succeeded")
+
+
+@pytest.mark.parametrize(("queryable", "state"), [(True, "succeeded"), (False, "in-doubt")])
+def test_an_executed_command_past_its_deadline_is_not_dead(level, queryable, state):
+    with World(ResourceSpec(queryable=queryable)) as world:
+        schedule(world, world.lead("n1"), "a", in_s=1, deadline_in_s=2)
+        new = lose_the_next_seconds(world)
+        if level < 3:
+            assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
+            assert world.error(new, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
+            world.reply(new, "cluster.upgrade")
+            world.advance(1)
+        assert (new.operation("a").state, executed(world)) == (state, ["a"])
+
+
+def test_a_dead_letter_that_was_redriven_is_not_redriven_unasked():
+    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
+        old = world.lead("n1")
+        schedule(world, old, "a", deadline_in_s=-1)
+        world.until(lambda: old.operation("a").state == "dead")
+        new = lose_the_next_seconds(world, lambda: world.reply(old, "command.redrive", id="a"))
+        assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
+        assert "--not-applied" in world.error(new, "command.redrive", id="a").next_step
+        assert executed(world) == ["a"]
+
+
+def test_a_cancel_is_not_definite_after_many_activations_of_another_resource(level):
+    with World(ResourceSpec(), ResourceSpec("other")) as world:
+        old = world.lead("n1")
+        old.resource.hang_claims = True
+        world.reply(old, "resource.claim", name="ledger")
+        schedule(world, old, "a")
+        world.settle_log()
+        world.nodes["n2"].resource.hang_claims = world.nodes["n3"].resource.hang_claims = True
+        world.kill("n1")
+        new = world.leader()
+        for _ in range(EVENTS_KEPT + 1):
+            world.reply(new, "resource.claim", name="other")
+            world.advance(0.02)
+        assert all(each.activation.resource == "other" for each in new.machine.activations)
+        assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
+
+
+def test_a_lagging_node_does_not_answer_dead():
+    with World() as world:
+        leader = world.lead("n1")
+        schedule(world, leader, "a", deadline_in_s=-1)
+        world.until(lambda: world.nodes["n3"].operation("a").state == "dead")
+        assert world.done(leader, "a")[0].state == "dead"
+        world.isolate("n3")
+        world.reply(leader, "command.redrive", id="a")
+        assert world.answer(*world.submit(world.nodes["n3"], "a")).status == AnswerStatus.RETRY
+        assert world.done(leader, "a")[0].state == "succeeded"
