@@ -9,12 +9,13 @@ from typing import Any
 from msgspec import to_builtins
 from msgspec.structs import asdict
 
+from ..raft.api.members import Membership
+from ..raft.api.method import to_wire
 from ..raft.coordination import codec as coordination
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
 from ..raft.core.token import token_json
-from ..raft.node.admin.members import configuration_json
 from ..raft.node.apply.cluster import decode_change
 from ..raft.outbox.codec import Command, Dispatch, Election, Outcome, OutcomeRow, Resolve, Retention, decode
 from ..raft.outbox.transitions import Finding, Verdict
@@ -39,7 +40,7 @@ def entry_json(entry: Entry) -> dict[str, Any]:
 def _content(entry: Entry) -> dict[str, Any]:
     try:
         if entry.kind == EntryKind.CONFIGURATION:
-            return {"type": "configuration", **configuration_json(decode_configuration(entry.data))}
+            return {"type": "configuration", **to_wire(Membership.of(decode_configuration(entry.data)))}
         if entry.kind == EntryKind.CLUSTER:
             return {name: value for name, value in to_builtins(decode_change(entry)).items() if name != "sha256"}
         if entry.kind == EntryKind.COORDINATION:

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ..raft.api.members import Membership
+from ..raft.api.method import to_wire
 from ..raft.core.configuration import Configuration, decode_configuration
 from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.core.errors import NotFound, UnknownEntry
-from ..raft.node.admin.members import configuration_json
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.outbox.machine import OutboxMachine
@@ -160,7 +161,7 @@ def label_json(label: Snapshot) -> dict[str, Any]:
         "index": label.last_index,
         "term": label.last_term,
         "time_ns": label.last_time_ns,
-        "configuration": configuration_json(label.configuration),
+        "configuration": to_wire(Membership.of(label.configuration)),
         "configuration_index": label.configuration_index,
         "size_bytes": label.size_bytes,
         "checksum": f"{label.checksum:08x}",

@@ -99,9 +99,7 @@ class Ports:
     runtime: Callable[[], EffectsRuntime]
     resources: Callable[[], Mapping[str, Resource]]
     machine: Machine
-    """The application's state machine."""
-    queries: Mapping[str, Callable[[dict[str, Any]], Any]] = field(default_factory=dict)
-    """Reads of that machine, by method name."""
+    """The application's state machine. It may serve admin methods of its own."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Drives the log store, which by default runs its own thread."""
@@ -300,30 +298,17 @@ class AssembledNode:
         self.export = BackupCalls(
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
-        credentials = CredentialCalls(self.applier.cluster, self.levels)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
-        scopes = ScopeCalls(self.leases, quorum)
-        return ClientService(
-            loop=loop,
-            machine=self.machine,
-            leader_address=address,
-            queries={**queries.methods(), **scopes.queries(), "token.list": credentials.list, **ports.queries},
-            slow_queries={
-                "resource.fences": effects.fences,
-                **effects.modes.methods(),
-                **MemberCalls(
-                    loop, leader_address=address, addresses=self._addresses, levels=self.levels.known
-                ).methods(),
-                **self.levels.methods(),
-                **credentials.methods(),
-                **scopes.methods(),
-                **HolderCalls(self.leases, quorum).methods(),
-                **self.handover.methods(),
-                **self.export.methods(),
-                **LogCalls(loop, reader, self.log_store.read).methods(),
-                **CommandCalls(loop, self.machine, lambda: effects.acting, leader_address=address).methods(),
-            },
+        handlers = (
+            *(queries, effects, effects.modes, self.levels, self.handover, self.export, ports.machine),
+            CommandCalls(loop, self.machine, lambda: effects.acting, leader_address=address),
+            MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
+            CredentialCalls(self.applier.cluster, self.levels),
+            ScopeCalls(self.leases, quorum),
+            HolderCalls(self.leases, quorum),
+            LogCalls(loop, reader, self.log_store.read),
         )
+        return ClientService(loop=loop, machine=self.machine, leader_address=address, handlers=handlers)
 
     def _addresses(self) -> dict[str, str]:
         """Where each member is: the address on record, unless it is connected at another."""

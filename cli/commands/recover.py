@@ -10,8 +10,9 @@ from typing import Any
 
 import click
 
+from ...raft.api.members import Membership
+from ...raft.api.method import to_wire
 from ...raft.core.configuration import Configuration
-from ...raft.node.admin.members import configuration_json
 from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
 from ...storage.formatting import IDENTITY
 from ..app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
@@ -87,8 +88,8 @@ def recover(
         "commit_index": prospect.commit_index,
         "last_index": prospect.last_index,
         "last_term": prospect.last_term,
-        "previous_configuration": configuration_json(prospect.configuration),
-        "configuration": configuration_json(configuration),
+        "previous_configuration": to_wire(Membership.of(prospect.configuration)),
+        "configuration": to_wire(Membership.of(configuration)),
         "uncertain": inherited.uncertain,
         "warnings": warnings,
     }

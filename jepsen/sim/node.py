@@ -81,7 +81,6 @@ class SimNode(AssembledNode):
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             resources=self._connect_resources,
             machine=self.registers,
-            queries={"registers.read": self.registers.read},
             log_writer=lambda store: LogWriter(store, process.thread(), host.sync_ns, on_sync=self._synced),
             core=partial(SimRaft, world, self),
             applier=partial(SimApplier, world, self),

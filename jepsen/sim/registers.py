@@ -10,8 +10,19 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
+from ...raft.api.method import Consistency, Query, QueryReply, method, serves
 from ...raft.core.entry import Entry
 from ...raft.core.errors import StorageCorrupt
+from ...raft.principal import READ
+
+
+class Register(QueryReply):
+    value: Any
+
+
+@method("registers.read", READ, Consistency.STALE)
+class ReadRegister(Query[Register]):
+    key: str
 
 
 class Registers:
@@ -40,8 +51,9 @@ class Registers:
                 self.values[key] = [*(self.values.get(key) or []), value]
         return b"null"
 
-    def read(self, parameters: dict[str, Any]) -> dict[str, Any]:
-        return {"value": self.values.get(parameters["key"])}
+    @serves(ReadRegister)
+    def read(self, request: ReadRegister) -> Register:
+        return Register(self.values.get(request.key))
 
     def state_digest(self) -> bytes:
         state = json.dumps([self.entries, sorted(self.values.items())])

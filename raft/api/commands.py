@@ -7,8 +7,8 @@ from typing import Any, Literal
 from msgspec import UNSET, Struct, UnsetType, field
 
 from ..outbox.operation import OperationState
-from ..principal import READ
-from .method import Consistency, Int64, Query, QueryReply, Read, Timed, Token, change, method
+from ..principal import READ, SUBMIT, Principal
+from .method import Consistency, Int64, Query, QueryReply, Read, Timed, Token, View, change, method
 
 LIST_LIMIT_MAX = 1000
 
@@ -63,6 +63,14 @@ class GetCommand(Query[CommandDetail]):
     """Show a command with its history. The right to submit to its resource is enough."""
 
     id: str
+
+    def view_for(self, principal: Principal) -> View | None:
+        def own_command(command: dict[str, Any]) -> dict[str, Any]:
+            if not principal.may(SUBMIT, command["resource"]):
+                raise principal.denied(READ, self.method.name)
+            return command
+
+        return own_command if any(role.startswith(SUBMIT) for role in principal.roles) else None
 
 
 class CommandPage(QueryReply):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from ..principal import OPERATE
+from ..principal import OPERATE, Principal
 from .method import Consistency, Query, QueryReply, Timed, change, method
 
 
@@ -49,6 +49,9 @@ class CreateToken(Timed[TokenRoles]):
     sha256: str
     roles: Sequence[str]
     created_by: str = ""
+
+    def sent_by(self, principal: Principal) -> None:
+        self.created_by = str(principal)
 
 
 @change("token.revoke", idempotent=False)

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ..core.entry import Entry
-from ..principal import OPERATE, READ
+from ..principal import OPERATE, READ, Principal
 from .method import Empty, Request, method
 
 PAGE_ENTRIES = 1000
@@ -23,11 +23,16 @@ class LogPage(Struct):
 
 @method("log.entries", READ)
 class GetEntries(Request[LogPage]):
-    """Read committed entries after an index, or the `last` so many. Compacted entries are skipped."""
+    """Read committed entries after an index, or the `last` so many. Compacted entries are skipped. Entries about
+    credentials are blank unless the caller has the right `operate`."""
 
     after_index: Count = 0
     last: Count | None = None
     limit: Count = PAGE_ENTRIES
+    hide_credentials: bool = False
+
+    def sent_by(self, principal: Principal) -> None:
+        self.hide_credentials = not principal.may(OPERATE)
 
 
 class Capture(Struct):

@@ -6,16 +6,20 @@ travel as maps and unknown keys are ignored, so a field that is added later need
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from enum import StrEnum
-from typing import Annotated, Any, ClassVar, Generic, NamedTuple, Self, TypeVar, get_args
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, NamedTuple, Self, TypeVar, get_args
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ..core.errors import CommandInvalid, FrameInvalid
-from ..principal import OPERATE
+from ..core.token import FencingToken
+from ..principal import OPERATE, Principal
 from ..values import ExactNumber
+
+if TYPE_CHECKING:
+    from ..coordination.state import Lease
 
 R = TypeVar("R")
 _Class = TypeVar("_Class", bound="type[Request[Any]]")
@@ -23,11 +27,15 @@ _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 
 TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0
+_ENUMERATIONS = ("consistency", "state", "order")
 
 Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
 
 Reply = Callable[[R | None, BaseException | None], None]
 """How a handler answers: with the reply or with an error, now or later, on the node's loop."""
+
+View = Callable[[dict[str, Any]], dict[str, Any]]
+"""Reduces a reply as it is sent, or raises ``PermissionDenied``."""
 
 
 class Consistency(StrEnum):
@@ -51,6 +59,8 @@ class Method(NamedTuple):
     """Whether an attempt that is not answered leaves the outcome unknown."""
     idempotent: bool = True
     """Whether a client may send it again after such an attempt."""
+    by_scope: bool = False
+    """Whether the right to each scope that a request concerns is enough."""
     while_cut_off: bool = False
     """Served even by a node that may have missed a revocation, so that an outage can be diagnosed."""
 
@@ -63,9 +73,10 @@ class Request(Struct, Generic[R], omit_defaults=True):
 
     @classmethod
     def parse(cls, parameters: dict[str, Any]) -> Self:
-        """Raises :class:`CommandInvalid`. Older clients send null for a parameter that they do not set."""
+        """Raises :class:`CommandInvalid`. Null stands for the default, and so does "" for an enumeration."""
+        given = {k: v for k, v in parameters.items() if v is not None and (v != "" or k not in _ENUMERATIONS)}
         try:
-            return msgspec.convert({k: v for k, v in parameters.items() if v is not None}, cls, strict=False)
+            return msgspec.convert(given, cls, strict=False)
         except msgspec.ValidationError as error:
             raise CommandInvalid(f"parameters of {cls.method.name}: {error}") from error
 
@@ -80,9 +91,16 @@ class Request(Struct, Generic[R], omit_defaults=True):
         """The definition that applies to this request. It differs from ``method`` if a parameter makes it a read."""
         return self.method
 
-    def scopes(self) -> Sequence[str] | None:
-        """The scopes that it names, if the right to all of them is enough."""
+    def scopes(self, leases: Mapping[bytes, Lease]) -> list[str]:
+        """The scopes that it concerns, given the cluster's leases."""
+        return []
+
+    def view_for(self, principal: Principal) -> View | None:
+        """What a caller that lacks the right may still see of the reply, if anything."""
         return None
+
+    def sent_by(self, principal: Principal) -> None:
+        """Overwrite the fields that depend on who the caller is."""
 
 
 class Query(Request[R], kw_only=True):
@@ -122,6 +140,10 @@ class Token(Struct):
 
     incarnation: str
     term: str
+
+    @classmethod
+    def of(cls, token: FencingToken) -> Token:
+        return cls(str(token.incarnation), str(token.term))
 
 
 def method(name: str, right: str, consistency: Consistency | None = None, **flags: bool) -> Callable[[_Class], _Class]:

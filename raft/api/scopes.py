@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -51,24 +50,24 @@ class ListScopes(Query[ScopePage]):
     limit: PageSize = PAGE
 
 
-@method("scope.get", READ, Consistency.LINEARIZABLE)
+@method("scope.get", READ, Consistency.LINEARIZABLE, by_scope=True)
 class GetScope(Query[ScopeDetail]):
-    """Show a scope and its queue. The right to that scope is enough."""
+    """Show a scope and its queue."""
 
     scope: str
 
-    def scopes(self) -> Sequence[str]:
+    def scopes(self, leases: object) -> list[str]:
         return [self.scope]
 
 
-@method("scope.watch", READ)
+@method("scope.watch", READ, by_scope=True)
 class WatchScope(Timed[Scope]):
-    """Reply once the scope's token differs from `token`, or at the timeout. The right to that scope is enough."""
+    """Reply once the scope's token differs from `token`, or at the timeout."""
 
     scope: str
     token: str = ""
 
-    def scopes(self) -> Sequence[str]:
+    def scopes(self, leases: object) -> list[str]:
         return [self.scope]
 
 

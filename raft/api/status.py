@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from msgspec import UNSET, Struct, UnsetType, field
 
-from ..principal import READ
+from ..principal import READ, Principal
 from .cluster import Election
-from .method import Consistency, Query, QueryReply, Token, method
+from .method import Consistency, Query, QueryReply, Token, View, method
 from .resources import Mode
 
 
@@ -200,3 +201,12 @@ class GetStatus(Query[Status]):
     """Show one node's status. With `probe`, a caller without the right gets just enough to find the leader."""
 
     probe: bool = False
+
+    def view_for(self, principal: Principal) -> View | None:
+        return _probe_view if self.probe else None
+
+
+def _probe_view(status: dict[str, Any]) -> dict[str, Any]:
+    shown = ("node_id", "role", "term", "leader", "last_leader", "leader_client_address", "confirmed")
+    peers = {node: {"client_address": peer["client_address"]} for node, peer in status["peers"].items()}
+    return {name: status[name] for name in shown} | {"peers": peers}

@@ -1,8 +1,4 @@
-"""What holders and the leader agree on: limits, and the parameters of the ``lease.*`` calls.
-
-A client has one *session*, a random secret, and numbers its leases. Repeating a call is therefore harmless. The log
-holds only a hash of the secret, so no other client can renew or release those leases.
-"""
+"""What holders and the leader agree on. The calls between them are in ``raft/api/leases.py``."""
 
 from __future__ import annotations
 
@@ -11,7 +7,7 @@ import re
 from enum import StrEnum
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from ..core.errors import CommandInvalid
 
@@ -45,31 +41,6 @@ class Standing(StrEnum):
 
 Report = tuple[int, str, str, bytes]
 """Lease number, standing, token (for FULL, the reason), checkpoint."""
-
-
-class SessionCall(Struct):
-    session: Annotated[bytes, Meta(min_length=16, max_length=64)]
-
-
-class GrantCall(SessionCall):
-    leases: Annotated[list[tuple[Number, str, TtlMs, str, bool]], Meta(max_length=BATCH_MAX)]
-    """Number, scope, TTL, holder, whether to queue if the scope is held."""
-
-
-class KeepAliveCall(SessionCall):
-    leases: Annotated[list[tuple[Number, str]], Meta(max_length=BATCH_MAX)]
-    """Number, and the token that the client knows ("" while waiting). Only differences are reported."""
-
-
-class RevokeCall(SessionCall):
-    leases: Annotated[list[Number], Meta(max_length=BATCH_MAX)]
-
-
-class CheckpointCall(SessionCall):
-    lease: Number
-    token: Annotated[str, Meta(max_length=40)]
-    sequence: Number
-    data: Annotated[bytes, Meta(max_length=CHECKPOINT_BYTES_MAX)]
 
 
 def session_hash(secret: bytes) -> bytes:

@@ -7,11 +7,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from ..api import resources as api
+from ..api.method import Reply, Token, serves
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
-from ..core.errors import FencepostError
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
-from ..core.token import FencingToken, token_json
+from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
@@ -250,25 +251,23 @@ class EffectsCoordinator:
             return f"resource {operation.resource!r} is {status['activation']}: {status['last_error']}".rstrip(": ")
         return ""
 
-    def fences(self, parameters: dict[str, Any], reply: Callable[[Any, FencepostError | None], None]) -> None:
-        """``resource.fences``: the highest token that each resource has stored."""
+    @serves(api.GetFences)
+    def fences(self, request: api.GetFences, reply: Reply[api.Fences]) -> None:
         status = self.status()
-        body: dict[str, dict[str, Any]] = {}
+        body: dict[str, api.Fence] = {}
         if not self._resources:
-            reply({"resources": {}}, None)
+            reply(api.Fences({}), None)
 
         def answered(name: str, fence: Fence | None, error: BaseException | None) -> None:
-            body[name] = {
-                "kind": status[name]["kind"],
-                "guarantee": status[name]["guarantee"],
-                "activation": status[name]["activation"],
-                "token": None if fence is None else token_json(fence.token),
-                "holder": "" if fence is None else fence.holder,
-                "leader_token": status[name]["token"],
-                "error": "" if error is None else text_of(error),
-            }
+            body[name] = api.Fence(
+                **{field: status[name][field] for field in ("kind", "guarantee", "activation")},
+                token=None if fence is None else Token.of(fence.token),
+                holder="" if fence is None else fence.holder,
+                leader_token=status[name]["token"],
+                error="" if error is None else text_of(error),
+            )
             if len(body) == len(self._resources):
-                reply({"resources": dict(sorted(body.items()))}, None)
+                reply(api.Fences(dict(sorted(body.items()))), None)
 
         for name, resource in self._resources.items():
 

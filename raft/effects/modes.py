@@ -7,8 +7,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from ..core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
-from ..core.token import token_json
+from ..api.method import Reply, Token, serves
+from ..api.resources import Release, ReleaseResource, ResourceMode, SetMode
+from ..core.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
 from ..logs import get_logger
 from ..ports import FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
 from .authority import Authority
@@ -54,46 +55,41 @@ class ModeCalls:
         self._authority = authority
         self._time_ns = time_ns
 
-    def methods(self) -> dict[str, Callable[[dict[str, Any], Callable[[Any, FencepostError | None], None]], None]]:
-        return {"resource.mode": self.mode, "resource.release": self.release}
-
-    def _resource(self, parameters: dict[str, Any]) -> Resource:
-        name = str(parameters.get("resource", ""))
+    def _resource(self, name: str) -> Resource:
         if name not in self._resources:
             raise NotFound(f"this node has no resource {name!r}", next_step="fencepost resource fences")
         return self._resources[name]
 
-    def release(self, parameters: dict[str, Any], reply: Callable[[Any, Any], None]) -> None:
-        owner = str(parameters.get("owner") or "")
-        self._runtime.run(partial(release, self._resource(parameters), self._authority(), owner), reply)
+    @serves(ReleaseResource)
+    def release(self, request: ReleaseResource, reply: Reply[Release]) -> None:
+        self._runtime.run(partial(release, self._resource(request.resource), self._authority(), request.owner), reply)
 
-    def mode(self, parameters: dict[str, Any], reply: Callable[[Any, Any], None]) -> None:
-        resource = self._resource(parameters)
-        name = str(parameters["resource"])
+    @serves(SetMode)
+    def mode(self, request: SetMode, reply: Reply[ResourceMode]) -> None:
+        name, wanted, quiet_ns = request.resource, request.mode, request.quiet_ns
+        resource = self._resource(name)
         found = modal(resource)
         if found is None:
             why, fix = getattr(resource, "no_modes", ("it gives no reason", "fencepost explain MODE_UNSUPPORTED"))
             raise ModeUnsupported(f"resource {name!r} is of kind {resource.kind} and has no mode: {why}", next_step=fix)
-        wanted = str(parameters.get("mode") or "")
-        quiet_ns = int(parameters.get("quiet_ns") or 0)
         authority = self._authority()
         if wanted and wanted not in (FenceMode.OBSERVE.value, FenceMode.ENFORCE.value):
             raise CommandInvalid(f"no mode {wanted!r}", next_step="observe or enforce")
         if wanted and (authority is None or authority.revoked):
             raise NotLeader("only a leader that holds the resource's fence can change its mode", next_step="ask again")
 
-        async def ask() -> dict[str, Any]:
+        async def ask() -> ResourceMode:
             await resource.open()
             if not wanted or authority is None:
                 report = await found.mode()
             else:
                 report = await found.set_mode(authority.token, authority.holder, FenceMode(wanted), quiet_ns)
-            return {"resource": name, "now_ns": self._time_ns(), **mode_json(report)}
+            return ResourceMode(resource=name, now_ns=self._time_ns(), **mode_json(report))
 
         self._runtime.run(ask, reply)
 
 
-async def release(resource: Resource, authority: Authority | None, owner: str) -> dict[str, Any]:
+async def release(resource: Resource, authority: Authority | None, owner: str) -> Release:
     """The answer to ``resource.release``. Without ``owner`` it only reports which other cluster owns the ledger."""
     name = resource.name
     if not isinstance(resource, ReleasableResource):
@@ -110,10 +106,6 @@ async def release(resource: Resource, authority: Authority | None, owner: str) -
         released = await resource.release(authority.token, authority.holder, owner)
     if released:
         _log.warning("resource released", resource=name, previous_cluster=owner)
-    return {
-        "resource": name,
-        "owner": found and found.cluster,
-        "token": found and token_json(found.token),
-        "holder": found and found.holder,
-        "released": released,
-    }
+    if found is None:
+        return Release(name, None, None, None, released)
+    return Release(name, found.cluster, Token.of(found.token), found.holder, released)

@@ -12,21 +12,13 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from ..api.method import Consistency as Consistency
-from ..core.errors import CommandInvalid, NotLeader
+from ..api.method import Read
+from ..core.errors import NotLeader
 from .admin.calls import not_leader
 from .loop import RaftLoop
 from .runner import Completion
 
 T = TypeVar("T")
-
-
-def consistency_of(text: Any, default: Consistency) -> Consistency:
-    """Raises CommandInvalid for an unknown value."""
-    if not text:
-        return default
-    if text not in list(Consistency):
-        raise CommandInvalid(f"unknown consistency {text!r}", next_step="one of: " + ", ".join(Consistency))
-    return Consistency(text)
 
 
 class LocalReads:
@@ -68,14 +60,10 @@ class LocalReads:
         result: T = await answer
         return result
 
-    def label(self, consistency: Consistency) -> dict[str, Any]:
+    def label(self, consistency: Consistency) -> Read:
         """The ``read`` field of a reply."""
         age_ns = 0 if consistency is not Consistency.STALE else self._loop.stale_read_age_ns()
-        return {
-            "consistency": consistency.value,
-            "applied_index": self._loop.applier.last_applied,
-            "age_s": None if age_ns is None else age_ns / 1e9,
-        }
+        return Read(consistency, self._loop.applier.last_applied, None if age_ns is None else age_ns / 1e9)
 
 
 @dataclass(slots=True)

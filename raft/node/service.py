@@ -6,7 +6,7 @@ A frame of requests becomes one batch of proposals, and a turn's answers leave i
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 from weakref import WeakSet
 
@@ -20,7 +20,7 @@ from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ..outbox.retention import is_expired
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
-from .admin.calls import AdminCall, Query, request_failure
+from .admin.calls import request_failure
 from .admin.router import CallRouter
 from .loop import RaftLoop
 from .observers import LoopObserver
@@ -55,15 +55,14 @@ class ClientService(LoopObserver):
         loop: RaftLoop,
         machine: OutboxMachine,
         leader_address: Callable[[str], str],
-        queries: Mapping[str, Query],
-        slow_queries: Mapping[str, AdminCall],
+        handlers: Iterable[object],
     ) -> None:
         """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
         self._loop = loop
         self._machine = machine
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
-        self.router = CallRouter(self.reads, queries, slow_queries)
+        self.router = CallRouter(self.reads, handlers)
         self._submissions = _SubmissionSink(self)
         self._proposals = _ClientSink(self)
         self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)

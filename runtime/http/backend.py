@@ -11,8 +11,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
+from ...raft.api.method import TIMEOUT_S, Consistency, Query, R, Request, to_wire
 from ...raft.core.errors import (
     Busy,
     FencepostError,
@@ -23,7 +24,6 @@ from ...raft.core.errors import (
     OutcomeUnknown,
     TransportError,
 )
-from ...raft.node.admin.calls import TIMEOUT_S
 from ...raft.outbox.codec import Command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, Wait
@@ -237,46 +237,47 @@ class Session:
             unknown = _unknown(command, answer.detail) if answer.status == AnswerStatus.UNKNOWN else None
             raise after_unknown(unknown, error)  # noqa: B904 - it is the error itself, or has it as its cause
 
-    def _here(self, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
+    def _here(self, request: Request[Any]) -> asyncio.Future[Any]:
         self.backend.require_running()
-        request = _Reply()
-        self.handler.call(request, 0, method, parameters)
-        return request
+        reply = _Reply()
+        self.handler.call(reply, 0, request.method.name, to_wire(request))
+        return reply
 
-    async def change(self, method: str, parameters: dict[str, Any], *, idempotent: bool = False) -> Any:
-        """Make a call that only the leader serves."""
+    async def ask(self, request: Request[R]) -> R:
+        """This node's reply, or the leader's if this node cannot give one."""
+        if request.method.consistency is not None:
+            return await self._read(cast("Query[R]", request))
         with suppress(NotLeader):
-            return await self._here(method, parameters)
-        timeout_s = parameters.get("timeout_s", TIMEOUT_S) + 1
+            return request.parse_reply(await self._here(request))
         async with self.backend.client(self) as client:
-            return await client.call(method, parameters, leader=True, timeout_s=timeout_s, idempotent=idempotent)
+            return await client.ask(request, timeout_s=TIMEOUT_S + 1)
 
-    async def read(self, method: str, parameters: dict[str, Any]) -> Any:
-        backend, stale = self.backend, parameters.get("consistency") == "stale"
+    async def _read(self, query: Query[R]) -> R:
+        backend, stale = self.backend, (query.consistency or query.method.consistency) is Consistency.STALE
         try:
             async with asyncio.timeout(READ_TIMEOUT_S), nullcontext() if stale else backend.confirmed_reads:
                 try:
-                    return await (await backend.reading.run(lambda: self._here(method, parameters)))
+                    return query.parse_reply(await (await backend.reading.run(lambda: self._here(query))))
                 except NotLeader:
                     if stale and not backend.node.raft.leader:
                         raise
                 async with backend.client(self) as client:
-                    return await client.call(method, parameters, leader=True)
+                    return await client.ask(query)
         except TimeoutError:
             if backend.node.raft.leader:
                 raise Busy(f"the read was not served within {READ_TIMEOUT_S:g} s", next_step="retry") from None
             raise NoLeader("no leader confirmed the read", next_step="retry, or use ?consistency=stale") from None
 
-    async def read_all(self, method: str) -> tuple[Any, dict[str, Any]]:
+    async def read_all(self, query: Query[R]) -> tuple[R, dict[str, R | FencepostError]]:
         """This node's reply, and the reply or error of each other member."""
-        own, node = await self.read(method, {"consistency": "stale"}), self.backend.node
+        own, node = await self._read(query), self.backend.node
         peers = [each for each in node.raft.configuration.members if each != node.identity.node_id]
 
-        async def ask(peer: str) -> Any:
+        async def ask(peer: str) -> R | FencepostError:
             if not (address := node.transport.client_address(peer)):
                 return NoEndpoint(f"{node.identity.node_id} has not reached it yet")
             try:
-                return await client.call(method, {}, endpoint=address, timeout_s=PEER_TIMEOUT_S)
+                return await client.ask(query, endpoint=address, timeout_s=PEER_TIMEOUT_S)
             except FencepostError as error:
                 return error
 

@@ -12,9 +12,12 @@ from typing import Any
 from msgspec import Struct
 from starlette.responses import StreamingResponse
 
+from ...raft.api.cluster import Events, GetEvents, Leader, TransferLeader
+from ...raft.api.method import Int64, to_wire
+from ...raft.api.status import GetStatus
 from ...raft.core.errors import CommandInvalid, FencepostError
 from .backend import Session
-from .operations import Call, Input, Int64, Operation, encode, error_answer
+from .operations import Call, Input, Operation, encode, error_answer
 
 POLL_S = 0.25
 _POLLS_PER_KEEP_ALIVE = 12
@@ -50,43 +53,27 @@ class Cluster(Struct):
     nodes: list[NodeStatus]
 
 
-class Events(Struct):
-    elections: list[dict[str, Any]]
-    activations: list[dict[str, Any]]
-    happened: list[dict[str, Any]]
-
-
 class Transfer(Input, frozen=True):
     """The default `target` is the most up-to-date voter."""
 
     target: str = ""
 
 
-class Leader(Struct):
-    leader: str
-    term: Int64
-
-
 async def get_cluster(call: Call) -> Any:
     """Show the status of every member. Needs no leader."""
-    own, others = await call.session.read_all("status")
+    own, others = await call.session.read_all(GetStatus())
     principal = call.session.principal
-    nodes = [
+    nodes: list[Any] = [
         {"node_id": name, "error": body.message} if isinstance(body, FencepostError) else body
-        for name, body in sorted({**others, own["node_id"]: own}.items())
+        for name, body in sorted({**others, own.node_id: own}.items())
     ]
-    return {
-        "node": own["node_id"],
-        **{name: own[name] for name in ("cluster_id", "leader", "term")},
-        "index": own["applied_index"],
-        "caller": Caller(principal.name or principal.kind, list(principal.roles)),
-        "nodes": nodes,
-    }
+    caller = Caller(principal.name or principal.kind, list(principal.roles))
+    return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes)
 
 
 async def transfer_leader(call: Call) -> Any:
     """Transfer leadership."""
-    return await call.session.change("cluster.transfer_leader", await call.parameters())
+    return await call.ask(TransferLeader)
 
 
 async def get_events(call: Call) -> Any:
@@ -96,10 +83,10 @@ async def get_events(call: Call) -> Any:
     """
     accept = call.headers.get(b"accept", b"")
     if b"application/json" in accept and b"text/event-stream" not in accept:
-        own, others = await call.session.read_all("events")
-        bodies = [own, *(each for each in others.values() if isinstance(each, dict))]
-        happened = [event for body in bodies for event in body["happened"]]
-        return {**own, "happened": sorted(happened, key=lambda event: event["time_ns"])}
+        own, others = await call.session.read_all(GetEvents())
+        own.happened += [event for each in others.values() if isinstance(each, Events) for event in each.happened]
+        own.happened.sort(key=lambda event: event.time_ns)
+        return own
     last = _EVENT_ID.fullmatch(call.headers.get(b"last-event-id", b"").decode("latin-1") or "0")
     if last is None:
         raise CommandInvalid("the Last-Event-ID is not the id of an event")
@@ -124,7 +111,7 @@ async def _stream(session: Session, process: str, cursor: dict[str, int], first:
 
 async def _new_events(session: Session, process: str, cursor: dict[str, int]) -> bytes:
     """Encode the events after ``cursor``, and advance it."""
-    body = await session.read("events", {**cursor, "consistency": "stale"})
+    body = to_wire(await session.ask(GetEvents.parse(cursor)))
     logged = [{"event": "elected", **each} for each in body["elections"]]
     logged += [{"event": "activated", **each} for each in body["activations"]]
     logged.sort(key=lambda event: event["index"])

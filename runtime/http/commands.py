@@ -10,11 +10,13 @@ from typing import Annotated, Any, Literal
 from urllib.parse import quote_from_bytes
 
 from msgspec import UNSET, Meta, Raw, Struct, field
+from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
 from ...raft import values
+from ...raft.api import commands as api
+from ...raft.api.method import Int64, QueryReply
 from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
-from ...raft.node.admin.queries import LIST_LIMIT_MAX
 from ...raft.outbox import codec
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.ports import Answer, Wait
@@ -25,7 +27,6 @@ from .operations import (
     Call,
     Duration,
     Input,
-    Int64,
     Json,
     Operation,
     Problem,
@@ -86,53 +87,14 @@ class BatchLine(Struct, omit_defaults=True):
     problem: Problem | None = None
 
 
-class Token(Struct):
-    """A fencing token, as decimal strings."""
-
-    incarnation: str
-    term: str
-
-
-class CommandSummary(Struct):
-    id: str
-    resource: str
-    effect: str
-    lane: str | None
-    state: OperationState
-    index: Int64
-    term: Int64
-    attempt: int
-    failures: int
-    token: Token | None
-    submitted_ns: Int64
-    finished_ns: Int64 | None
-    result: Any
-    error: str | None
-
-
-class Transition(Struct):
-    index: Int64
-    time_ns: Int64
-    state: str
-    attempt: int
-    token: Token | None
-    note: str
-
-
-class Command(CommandSummary):
+class Command(api.CommandDetail, kw_only=True):
     payload: Any
-    not_before_ns: Int64 | None
-    deadline_ns: Int64 | None
-    next_try_ns: Int64 | None
-    may_have_been_applied: bool
-    waiting_reason: str
-    history: list[Transition]
 
 
-class CommandList(Struct):
+class CommandList(QueryReply):
     """A page may be short or empty. The list ends when `next_cursor` is null."""
 
-    commands: list[CommandSummary]
+    commands: list[api.CommandSummary]
     next_cursor: str | None
 
 
@@ -146,8 +108,11 @@ class ListQuery(ReadQuery, frozen=True):
     effect: str | None = None
     lane: str | None = None
     search: Annotated[str, Meta(description="A part of the id.")] | None = None
+    error: Annotated[str, Meta(description="A part of the error, in any letter case.")] | None = None
+    since: Annotated[Time, Meta(description="Submitted at this time or later.")] | None = None
+    until: Annotated[Time, Meta(description="Submitted before this time.")] | None = None
     order: Literal["oldest", "newest"] = "oldest"
-    limit: Annotated[int, Meta(ge=1, le=LIST_LIMIT_MAX)] = 100
+    limit: Annotated[int, Meta(ge=1, le=api.LIST_LIMIT_MAX)] = 100
     cursor: Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")] | None = None
 
 
@@ -163,17 +128,6 @@ class Resolution(Input, frozen=True):
     finding: Literal["done", "failed"] = field(name="as")
     note: Annotated[str, Meta(min_length=1, description="Who checked, and how.")]
     result: Any = UNSET
-
-
-class Decision(Struct):
-    """`definite` is false if a cancellation was only requested, because an attempt may be running."""
-
-    id: str
-    did: str
-    definite: bool
-    state: OperationState
-    attempt: int
-    error: str | None
 
 
 async def submit_command(call: Call) -> Any:
@@ -301,33 +255,34 @@ def _failed_line(number: int, error: FencepostError, **more: str) -> dict[str, A
 
 async def list_commands(call: Call) -> Any:
     """List commands."""
-    parameters = await call.parameters()
-    parameters["states"] = [each.value for each in parameters.pop("state")]
-    parameters["after_index"] = int(parameters.pop("cursor") or 0)
-    page = await call.session.read("command.list", parameters)
-    cursor = page.pop("next_after")
-    return {**page, "next_cursor": str(cursor) if cursor else None}
+    query = call.query
+    times = {"since_ns": _time_ns(query.since), "until_ns": _time_ns(query.until) or None}
+    named = {"state": None, "states": query.state, "after_index": query.cursor, **times}
+    request = api.ListCommands.parse(await call.parameters() | named)
+    page = await call.session.ask(request)
+    cursor = str(page.next_after) if page.next_after else None
+    return CommandList([row for row in page.commands if request.matches(row)], cursor, read=page.read)
 
 
 async def get_command(call: Call) -> Any:
     """Show a command with its history."""
-    body = await call.session.read("command.get", await call.parameters())
-    return {**body, "payload": stored_value(body["payload"].encode())}
+    command = await call.ask(api.GetCommand)
+    return replace(command, payload=stored_value(command.payload.encode()))
 
 
 async def cancel_command(call: Call) -> Any:
     """Cancel a command that has not finished."""
-    return await call.session.change("command.cancel", await call.parameters())
+    return await call.ask(api.CancelCommand)
 
 
 async def redrive_command(call: Call) -> Any:
     """Retry a dead letter."""
-    return await call.session.change("command.redrive", await call.parameters())
+    return await call.ask(api.RedriveCommand)
 
 
 async def discard_command(call: Call) -> Any:
     """Discard a dead letter permanently."""
-    return await call.session.change("command.discard", await call.parameters())
+    return await call.ask(api.DiscardCommand)
 
 
 async def resolve_command(call: Call) -> Any:
@@ -335,7 +290,7 @@ async def resolve_command(call: Call) -> Any:
     parameters = await call.parameters()
     if (result := parameters.pop("result")) not in (UNSET, None):
         parameters["result"] = await call.parse(lambda _: values.encode(result), call.data)
-    return await call.session.change("command.resolve", parameters)
+    return await call.session.ask(api.ResolveCommand.parse(parameters))
 
 
 _KEY = {"Idempotency-Key": "The operation id. Required unless the command has an id, or generate_id is set."}
@@ -345,9 +300,9 @@ OPERATIONS = (
     SUBMIT,
     Operation("GET", "/v1/commands", list_commands, CommandList, ListQuery),
     Operation("POST", "/v1/batch", submit_batch, BatchLine, SubmitQuery, Submission, LINES, _PREFIX),
-    Operation("POST", "/v1/commands/{id}/cancel", cancel_command, Decision, body=Note),
-    Operation("POST", "/v1/commands/{id}/redrive", redrive_command, Decision, body=Redrive),
-    Operation("POST", "/v1/commands/{id}/discard", discard_command, Decision, body=Note),
-    Operation("POST", "/v1/commands/{id}/resolve", resolve_command, Decision, body=Resolution),
+    Operation("POST", "/v1/commands/{id}/cancel", cancel_command, api.Decision, body=Note),
+    Operation("POST", "/v1/commands/{id}/redrive", redrive_command, api.Decision, body=Redrive),
+    Operation("POST", "/v1/commands/{id}/discard", discard_command, api.Decision, body=Note),
+    Operation("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),
     Operation("GET", "/v1/commands/{id}", get_command, Command, ReadQuery),
 )

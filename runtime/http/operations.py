@@ -19,8 +19,8 @@ from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope
 
 from ...raft import values
+from ...raft.api.method import TIMEOUT_MAX_S, R, Request
 from ...raft.core.errors import CommandInvalid, FencepostError, Outcome
-from ...raft.node.admin.calls import TIMEOUT_MAX_S
 from ...resources.common.settings import parse_duration
 from ...transport.http_messages import JSON, HttpAnswer, problem, problem_of
 from .backend import Backend, Session
@@ -46,7 +46,6 @@ _STATUS_OF_CODE = {
 _STATUS_OF_EXIT_CODE = {2: 400, 3: 503, 4: 503, 5: 504, 6: 409, 7: 404, 9: 403}
 _HEADERS_OF_STATUS = {401: (("WWW-Authenticate", 'Bearer realm="fencepost"'),), 503: (("Retry-After", "1"),)}
 
-Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
 Duration = Annotated[str, Meta(pattern=r"^[0-9]{1,7}(\.[0-9]{1,3})?(ms|s|m|h)$", description="Such as 500ms or 30s.")]
 
 
@@ -98,7 +97,7 @@ class Operation:
     method: str
     path: str
     handler: Callable[[Call], Awaitable[Any]]
-    """Returns a dict, :class:`Json` or an ASGI response. Its name and docstring are published."""
+    """Returns a struct, :class:`Json` or an ASGI response. Its name and docstring are published."""
     returns: Any
     query: type[Input] = Input
     body: type[Input] | None = None
@@ -137,6 +136,10 @@ class Call:
         for each in (self.query, body):
             found.update(zip(each.__struct_encode_fields__, msgspec.structs.astuple(each), strict=True))
         return found
+
+    async def ask(self, request: type[Request[R]], **more: Any) -> R:
+        """Call the admin method that takes these parameters."""
+        return await self.session.ask(request.parse(await self.parameters() | more))
 
 
 def path_prefix(scope: Scope, headers: dict[bytes, bytes]) -> str:

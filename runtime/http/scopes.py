@@ -9,31 +9,17 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
+from ...raft.api import scopes as api
+from ...raft.api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases
+from ...raft.api.method import QueryReply
 from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, Standing
 from ...raft.core.errors import Busy, LeaseLost, ScopeHeld
-from ...raft.node.leases.scope_calls import PAGE, PAGE_MAX
 from .commands import ReadQuery
-from .operations import Call, Input, Int64, Json, Operation
+from .operations import Call, Input, Json, Operation
 
 
-class Scope(Struct):
-    scope: str
-    state: str
-    holder: str | None
-    token: str | None
-    ttl_s: float | None
-    since_ns: Int64 | None
-    expires_in_s: float | None
-    waiters: int
-    checkpoint_bytes: int
-
-
-class ScopeDetail(Scope):
-    queue: list[str]
-
-
-class ScopeList(Struct):
-    scopes: list[Scope]
+class ScopeList(QueryReply):
+    scopes: list[api.Scope]
     next_cursor: str | None
     held: int
     waiters: int
@@ -41,7 +27,7 @@ class ScopeList(Struct):
 
 class ScopeQuery(ReadQuery, frozen=True):
     prefix: str | None = None
-    limit: Annotated[int, Meta(ge=1, le=PAGE_MAX)] = PAGE
+    limit: api.PageSize = api.PAGE
     cursor: str | None = None
 
 
@@ -49,12 +35,6 @@ class Resign(Input, frozen=True):
     """With `token`, only that grant resigns."""
 
     token: str | None = None
-
-
-class Resigned(Struct):
-    scope: str
-    holder: str
-    token: str
 
 
 class Acquire(Input, frozen=True):
@@ -78,19 +58,18 @@ class Lease(Struct):
 
 async def list_scopes(call: Call) -> Any:
     """List scopes."""
-    page = await call.session.read("scope.list", {**await call.parameters(), "after": call.query.cursor})
-    page["next_cursor"] = page.pop("next")
-    return page
+    page = await call.ask(api.ListScopes, after=call.query.cursor)
+    return ScopeList(page.scopes, page.next, page.held, page.waiters, read=page.read)
 
 
 async def get_scope(call: Call) -> Any:
     """Show a scope and its queue."""
-    return await call.session.read("scope.get", await call.parameters())
+    return await call.ask(api.GetScope)
 
 
 async def resign_scope(call: Call) -> Any:
     """Stop renewing the current holder's lease."""
-    return await call.session.change("scope.resign", await call.parameters())
+    return await call.ask(api.ResignScope)
 
 
 async def acquire_scope(call: Call) -> Json:
@@ -99,8 +78,8 @@ async def acquire_scope(call: Call) -> Json:
     200 with a token, 202 if queued, or 409 SCOPE_HELD. The lease lasts `ttl_s` from when you sent the request.
     """
     given = {**await call.parameters(), "lease": secrets.token_hex(16)}
-    wanted = [0, given["scope"], math.ceil(given["ttl_s"] * 1000), given["holder"], given["queue"]]
-    standing, token = await _lease_call(call, "lease.grant", given, wanted)
+    wanted = (0, given["scope"], math.ceil(given["ttl_s"] * 1000), given["holder"], given["queue"])
+    standing, token = _reported(await call.session.ask(GrantLeases(_session(given), [wanted])))
     if standing == Standing.FULL:
         raise Busy(token)
     if standing == Standing.GONE:
@@ -115,21 +94,23 @@ async def renew_scope(call: Call) -> Json:
     """
     given = await call.parameters()
     # The leader reports only what differs from the token it is sent, and "?" always differs.
-    return _lease(given, *await _lease_call(call, "lease.keep_alive", given, [0, "?"]))
+    return _lease(given, *_reported(await call.session.ask(RenewLeases(_session(given), [(0, "?")]))))
 
 
 async def release_scope(call: Call) -> Lease:
     """Release a scope, or leave its queue. Safe to repeat."""
     given = await call.parameters()
-    await _lease_call(call, "lease.revoke", given, 0)
+    await call.session.ask(RevokeLeases(_session(given), [0]))
     return Lease(given["scope"], given["lease"], "released", None)
 
 
-async def _lease_call(call: Call, method: str, given: dict[str, Any], lease: Any) -> tuple[str, str]:
-    """Returns standing and token. Each lease is number 0 of its own session, which is bound to its scope."""
-    session = hashlib.sha256((given["lease"] + given["scope"]).encode()).digest()
-    reply = await call.session.change(method, {"session": session, "leases": [lease]}, idempotent=True)
-    return next(((standing, token) for _, standing, token, _ in reply.get("leases", ())), (Standing.GONE, ""))
+def _session(given: dict[str, Any]) -> bytes:
+    """Each lease is number 0 of its own session, which is bound to its scope."""
+    return hashlib.sha256((given["lease"] + given["scope"]).encode()).digest()
+
+
+def _reported(reply: Reports) -> tuple[str, str]:
+    return next(((standing, token) for _, standing, token, _ in reply.leases), (Standing.GONE, ""))
 
 
 def _lease(given: dict[str, Any], standing: str, token: str) -> Json:
@@ -145,6 +126,6 @@ OPERATIONS = (
     Operation("POST", "/v1/scopes/{scope}/acquire", acquire_scope, Lease, body=Acquire, statuses=(200, 202)),
     Operation("POST", "/v1/scopes/{scope}/renew", renew_scope, Lease, body=LeaseSecret, statuses=(200, 202)),
     Operation("POST", "/v1/scopes/{scope}/release", release_scope, Lease, body=LeaseSecret),
-    Operation("POST", "/v1/scopes/{scope}/resign", resign_scope, Resigned, body=Resign),
-    Operation("GET", "/v1/scopes/{scope}", get_scope, ScopeDetail, ReadQuery),
+    Operation("POST", "/v1/scopes/{scope}/resign", resign_scope, api.Resigned, body=Resign),
+    Operation("GET", "/v1/scopes/{scope}", get_scope, api.ScopeDetail, ReadQuery),
 )

@@ -15,9 +15,10 @@ import pytest
 
 from fencepost.cli.commands.member import consequences
 from fencepost.cli.output import NotPromoted, Renderer
+from fencepost.raft.api.members import Membership
+from fencepost.raft.api.method import to_wire
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import TransferRefused
-from fencepost.raft.node.admin.members import configuration_json
 
 from .nodes import THREE, Cluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json
@@ -223,7 +224,7 @@ def said_of(node: str, *members: dict[str, Any], quiet: str = "") -> str:
         if row["node"] == quiet:
             row.update(connected=False, last_contact_s=None)
     voters = tuple(row["node"] for row in members if row["part"] == "voter" and row["node"] != node)
-    return "; ".join(consequences(members, configuration_json(Configuration(voters)), node))
+    return "; ".join(consequences(members, to_wire(Membership.of(Configuration(voters))), node))
 
 
 def test_what_a_removal_would_cost_is_said() -> None:

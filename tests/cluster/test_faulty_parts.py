@@ -65,13 +65,15 @@ before(RealFile, "sync_data", hang)
 
 BLOCKED_LOOP = """
 from fencepost.raft.node.admin.queries import NodeQueries
-methods = NodeQueries.methods
-def with_a_blocking_one(self):
-    def block(parameters):
-        time.sleep(parameters["seconds"])
-        return {}
-    return {**methods(self), "test.block": block}
-NodeQueries.methods = with_a_blocking_one
+from fencepost.raft.api.method import Empty, Request, method, serves
+@method("test.block", "read")
+class Block(Request[Empty]):
+    seconds: float
+@serves(Block)
+def block(self, request, reply):
+    time.sleep(request.seconds)
+    reply(Empty(), None)
+NodeQueries.block = block
 """
 
 

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.api.method import to_wire
+from fencepost.raft.api.resources import SetMode
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.authority import Authority
@@ -62,10 +64,10 @@ def leading() -> Authority:
 
 def ask(made: ModeCalls, **parameters: Any) -> dict[str, Any]:
     heard: list[Any] = []
-    made.mode({"resource": "r", **parameters}, lambda body, error: heard.append((body, error)))
+    made.mode(SetMode.parse({"resource": "r", **parameters}), lambda body, error: heard.append((body, error)))
     ((body, error),) = heard
     assert error is None
-    return dict(body)
+    return dict(to_wire(body))
 
 
 @pytest.mark.parametrize("adapter", [FileResource, HttpResource, PythonResource, RedisResource, S3Resource])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from fencepost.raft.core.errors import FencepostError, NotLeader
-from fencepost.raft.node.access.rules import RULES
 from fencepost.raft.node.apply import cluster
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import ProposeRequest, SubmitRequest, Wait
@@ -57,19 +56,18 @@ def follower(world):
     return next(node for node in world.up() if not node.leads)
 
 
-def test_every_method_has_a_rule_and_is_denied_without_its_right(world):
+def test_every_method_is_denied_without_its_right(world):
     leader = world.leader()
-    router = leader.service.router
-    simulated = {name for name in router.queries if name.startswith("register")}
-    assert {*router.queries, *router.slow_queries} - simulated <= set(RULES)
     nobody, reader = Caller(world, leader, "other"), Caller(world, leader, "read")
-    for method, rule in RULES.items():
-        error = (nobody if rule.right == "read" else reader).call(method, mode="observe", owner="c")
-        assert (error.code, error.exit_code) == ("PERMISSION_DENIED", 9)
-        assert f"needs the right '{rule.right}'" in error.message
+    assert len(leader.service.router.handlers) > 30
+    for name, (request, _) in leader.service.router.handlers.items():
+        right = request.method.right
+        for parameters in ({}, {"resource": "ledger"}):
+            error = (nobody if right == "read" else reader).call(name, mode="observe", owner="c", **parameters)
+            assert (error.code, error.exit_code) == ("PERMISSION_DENIED", 9)
+            assert f"needs the right '{right}'" in error.message
     assert reader.call("resource.mode", resource="ledger").code == "MODE_UNSUPPORTED"
-    router.queries["unlisted"] = lambda parameters: {}
-    assert isinstance(Caller(world, leader, "operate").call("unlisted"), FencepostError)
+    assert reader.call("unlisted").code == "NOT_FOUND"
 
 
 def test_a_submitter_reaches_only_its_resources(world):
@@ -98,10 +96,36 @@ def test_a_new_token_works_at_once_on_every_running_node(world):
         world.crash(follower(world).name)
 
 
-def test_the_log_is_served_without_token_hashes(world):
-    token = create(world, "shop", "read")
-    served = str(Caller(world, world.leader(), token=token).call("log.entries"))
-    assert ("token.create" in served, token_hash(token) in served) == (True, False)
+def test_only_operators_see_credentials_in_the_log_and_nobody_their_hashes(world):
+    leader, token = world.leader(), create(world, "dashboard", "read")
+    operator = Caller(world, leader, "operate")
+    operator.call("token.create", name="payroll", sha256="0" * 64, roles=["submit:wages"])
+    operator.call("token.revoke", name="payroll")
+    operator.call("cert.revoke", serial="C0FFEE")
+    full = str(operator.call("log.entries"))
+    reduced = str(Caller(world, leader, token=token).call("log.entries", hide_credentials=False))
+    for secret in ("payroll", "submit:wages", "certificate ann", "C0FFEE"):
+        assert (secret in full, secret in reduced) == (True, False)
+    assert "token.create" in reduced
+    assert token_hash(token) not in full + reduced
+
+
+def test_a_lease_needs_the_right_to_its_scope_as_well_as_its_secret(world):
+    prod, dev = (Caller(world, world.leader(), f"scope:{name}-*") for name in ("prod", "dev"))
+    session = b"s" * 16
+    ((_, _, token, _),) = prod.call("lease.grant", session=session, leases=[[1, "prod-db", 60000, "h", False]])[
+        "leases"
+    ]
+    calls = {
+        "lease.grant": {"leases": [[1, "dev-db", 60000, "h", False]]},
+        "lease.keep_alive": {"leases": [[1, token]]},
+        "lease.checkpoint": {"lease": 1, "token": token, "sequence": 1, "data": b"x"},
+        "lease.revoke": {"leases": [1]},
+    }
+    for method, parameters in calls.items():
+        assert "needs the right 'scope:prod-db'" in dev.call(method, session=session, **parameters).message
+    for method, parameters in list(calls.items())[1:]:
+        assert not isinstance(prod.call(method, session=session, **parameters), FencepostError)
 
 
 def test_scopes_are_granted_by_pattern(world):

@@ -432,15 +432,16 @@ def test_slow_questions_are_answered_later_and_within_a_bound() -> None:
     ("method", "parameters", "code"),
     [
         ("no.such", {}, "NOT_FOUND"),
-        ("command.get", {}, "NOT_FOUND"),
-        ("command.get", {"id": ["a"]}, "NOT_FOUND"),
+        ("command.get", {}, "COMMAND_INVALID"),
+        ("command.get", {"id": ["a"]}, "COMMAND_INVALID"),
         ("command.get", {"id": "a", "consistency": "strong"}, "COMMAND_INVALID"),
         ("command.get", {"id": "a", "consistency": ["stale"]}, "COMMAND_INVALID"),
         ("command.list", {"state": "odd"}, "COMMAND_INVALID"),
         ("command.list", {"state": ["odd"]}, "COMMAND_INVALID"),
         ("command.list", {"limit": "many"}, "COMMAND_INVALID"),
         ("command.list", {"limit": float("inf")}, "COMMAND_INVALID"),
-        ("command.list", {"after_index": {}}, None),
+        ("command.list", {"after_index": {}}, "COMMAND_INVALID"),
+        ("command.list", {"state": "", "consistency": "", "lane": None, "limit": "5", "later": 1}, None),
         ("events", {"after_index": float("nan")}, "COMMAND_INVALID"),
         ("events", {"after_index": [1]}, "COMMAND_INVALID"),
     ],
@@ -522,13 +523,13 @@ def test_a_question_with_a_bug_is_answered_and_ends_nothing() -> None:
         def broken(*_: Any) -> Any:
             raise KeyError("bug")
 
-        leader.service.router.queries["broken"] = broken
-        leader.service.router.slow_queries["slow"] = broken
-        for method in ("broken", "slow"):
+        handlers = leader.service.router.handlers
+        for method in ("status", "log.entries"):
+            handlers[method] = (handlers[method][0], broken)
             request = world.call(leader, method)
             world.advance(0.01)
             assert world.connection.errors[request].code == "INTERNAL"
-        assert [line["method"] for line in world.logged("query raised")] == ["broken", "slow"]
+        assert [line["method"] for line in world.logged("query raised")] == ["status", "log.entries"]
         world.done(leader, "a")
 
 

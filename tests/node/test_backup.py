@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from fencepost.jepsen.sim.registers import Registers
+from fencepost.raft.api.log import PAGE_ENTRIES
 from fencepost.raft.core.configuration import decode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.admin.backup import IDLE_S, PART_BYTES, SESSIONS_MAX
-from fencepost.raft.node.admin.log import PAGE_ENTRIES
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Wait

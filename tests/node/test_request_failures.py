@@ -17,7 +17,7 @@ def broken(*_):
 def test_a_call_that_raises_after_its_change_was_committed_is_unknown(monkeypatch):
     with World(seed=1) as world:
         leader = world.active_leader()
-        monkeypatch.setattr(members, "configuration_json", broken)
+        monkeypatch.setattr(members.Membership, "of", broken)
         error = world.error(leader, "member.add", node="n9", address="127.0.0.1:9", learner=True)
         assert (error.code, error.outcome) == ("INTERNAL", Outcome.UNKNOWN)
         assert "n9" in leader.loop.raft.configuration.learners

@@ -10,6 +10,7 @@ from typing import IO, Any
 from uuid import UUID
 
 from ...raft import values
+from ...raft.api.commands import CancelCommand, CommandRequest, DiscardCommand, RedriveCommand, ResolveCommand
 from ...raft.api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
 from ...raft.core.errors import CommandInvalid, ConfigurationError, FencepostError
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
@@ -179,36 +180,32 @@ class Client:
         Raises :class:`NotFound`, :class:`WrongState` (it has ended, or is in doubt), :class:`NoLeader` or
         :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`.
         """
-        return await self._operator_request("cancel", {"id": id_text(operation_id), "note": note}, timeout_s)
+        return await self._decide(CancelCommand(id_text(operation_id), note), timeout_s)
 
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: float | None = None
     ) -> dict[str, Any]:
         """Retry a dead letter under its id, at the end of its lane. ``not_applied`` asserts that no earlier attempt
         took effect. If the resource reports it as applied, ``did`` is ``resolved``. Raises what :meth:`cancel` does."""
-        parameters = {"id": id_text(operation_id), "note": note, "not_applied": not_applied}
-        return await self._operator_request("redrive", parameters, timeout_s)
+        return await self._decide(RedriveCommand(id_text(operation_id), note, not_applied), timeout_s)
 
     async def resolve(
         self, operation_id: str | UUID, outcome: str, *, note: str, result: str = "", timeout_s: float | None = None
     ) -> dict[str, Any]:
         """Record the outcome (``done`` or ``failed``) of a command in doubt. ``note`` says who checked and where;
         ``result`` is JSON. A dead letter can be ``done`` too. Raises what :meth:`cancel` does."""
-        parameters = {"id": id_text(operation_id), "as": outcome, "note": note, "result": result}
-        return await self._operator_request("resolve", parameters, timeout_s)
+        return await self._decide(
+            ResolveCommand(id_text(operation_id), note, finding=outcome, result=result), timeout_s
+        )
 
     async def discard(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: float | None = None
     ) -> dict[str, Any]:
         """Discard a dead letter permanently. Raises what :meth:`cancel` does."""
-        return await self._operator_request("discard", {"id": id_text(operation_id), "note": note}, timeout_s)
+        return await self._decide(DiscardCommand(id_text(operation_id), note), timeout_s)
 
-    async def _operator_request(self, what: str, parameters: dict[str, Any], timeout_s: float | None) -> dict[str, Any]:
-        limit_s = self._timeout_s if timeout_s is None else timeout_s
-        asked = {**parameters, "timeout_s": limit_s}
-        engine = self._engines.current()
-        call = Call(engine, f"command.{what}", asked, limit_s, idempotent=what == "cancel", writes=True)
-        body: dict[str, Any] = await call.to_leader()
+    async def _decide(self, request: CommandRequest, timeout_s: float | None) -> dict[str, Any]:
+        body: dict[str, Any] = to_wire(await self.ask(request, timeout_s=timeout_s))
         return body
 
     async def ask(

@@ -5,9 +5,11 @@ from __future__ import annotations
 import hmac
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
-from ...core.errors import CommandInvalid, FencepostError, NotFound, NotLeader
+from ...api.method import Method, Request, View
+from ...core.errors import CommandInvalid, FencepostError, NotLeader
 from ...core.events import Role
 from ...core.options import SECOND
 from ...outbox.codec import Command
@@ -15,7 +17,7 @@ from ...ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitReq
 from ...principal import (
     ANONYMOUS,
     PEER,
-    READ,
+    SCOPE,
     SUBMIT,
     Certificate,
     PermissionDenied,
@@ -29,10 +31,6 @@ from ..loop import RaftLoop
 from ..observers import LoopObserver
 from ..service import ClientService
 from .audit import Audit
-from .rules import Rule, rule_for
-
-_PROBE_FIELDS = ("node_id", "role", "term", "leader", "last_leader", "leader_client_address", "confirmed")
-"""The part of ``status`` that a client needs to find the leader."""
 
 
 class Gate(LoopObserver):
@@ -208,61 +206,65 @@ class Authorized:
         return True
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
-        rule = rule_for(method, parameters)
         try:
-            view = None if self._anonymous else self._authorize(rule, method, parameters)
-            shown = parameters
-            if rule and rule.audited and rule.scopes:
-                shown = {"scope": " ".join(rule.scopes(parameters))}
+            if not self._anonymous:
+                self._gate.require_valid(self._principal)
+            request_type = self._service.router.request_type(method)
+            try:
+                request = request_type.parse(parameters)
+            except CommandInvalid:
+                # A caller without the right is told that first, and the attempt is audited either way.
+                connection = self._admit(connection, request_type.method, None, parameters)
+                raise
+            connection = self._admit(connection, request.rule(), request, parameters)
         except FencepostError as error:
             connection.reply_error(request_id, error)
-            return
-        except (TypeError, LookupError) as error:
-            connection.reply_error(request_id, CommandInvalid(f"parameters of {method}: {error}"))
-            return
-        if view is not None:
-            connection = _Intercepted(connection, view=view)
-        elif rule and rule.audited and not (self._anonymous and rule.scopes):
-            audit = self._gate.audit
-            connection = _Intercepted(connection, ended=lambda code: audit.called(self._caller, method, shown, code))
-        if method == "token.create":
-            parameters = {**parameters, "created_by": str(self._principal)}
-        self._service.call(connection, request_id, method, parameters)
+        else:
+            request.sent_by(self._principal)
+            self._service.router.serve(connection, request_id, request)
 
-    def _authorize(self, rule: Rule | None, method: str, parameters: dict[str, Any]) -> Callable[[Any], Any] | None:
-        """Raises if the call is refused. Returns a filter for the reply if the caller may see only part of it."""
-        self._gate.require_valid(self._principal)
-        if rule is None:
-            raise NotFound(f"no method {method!r} in this version")
-        view: Callable[[Any], Any] | None = None
-        if missing := rule.missing(self._principal, parameters):
-            if method == "status" and parameters.get("probe"):
-                view = _probe_view
-            elif method == "command.get" and any(role.startswith(SUBMIT) for role in self._principal.roles):
-                view = self._own_command
-            else:
-                raise self._denied(method, missing)
-        if not rule.while_cut_off:
+    def _admit(
+        self, connection: Connection, rule: Method, request: Request[Any] | None, parameters: dict[str, Any]
+    ) -> Connection:
+        """Raises if the call is refused. Returns the connection for its reply, which filters or audits that."""
+        principal, scopes, view = self._principal, [], None
+        if self._anonymous and rule.by_scope:
+            return connection
+        if request is not None and rule.by_scope and (rule.audited or not principal.may(rule.right)):
+            scopes = list(dict.fromkeys(request.scopes(self._gate.loop.applier.coordination.state.leases)))
+        if missing := self._missing_right(rule, scopes):
+            view = None if request is None else request.view_for(principal)
+            if view is None:
+                raise self._denied(rule.name, missing)
+        if not (self._anonymous or rule.while_cut_off):
             self._gate.require_current()
-        return view
+        if view is not None:
+            return _Intercepted(connection, view, partial(self._count, rule.name))
+        if not rule.audited:
+            return connection
+        shown = {"scope": " ".join(scopes)} if rule.by_scope else parameters
+        return _Intercepted(connection, None, partial(self._gate.audit.called, self._caller, rule.name, shown))
 
-    def _own_command(self, command: Any) -> Any:
-        if not self._principal.may(SUBMIT, command["resource"]):
-            raise self._denied("command.get", READ)
-        return command
+    def _missing_right(self, rule: Method, scopes: list[str]) -> str:
+        principal = self._principal
+        if principal.may(rule.right):
+            return ""
+        if not rule.by_scope or not any(role.startswith(SCOPE) for role in principal.roles):
+            return rule.right
+        return next((f"{SCOPE}:{name}" for name in scopes if not principal.may(SCOPE, name)), "")
 
     def _denied(self, method: str, right: str) -> PermissionDenied:
-        self._gate.refusals[PermissionDenied.code] += 1
-        self._gate.audit.count(self._caller, method, PermissionDenied.code, 1)
+        self._count(method)
         return self._principal.denied(right, method)
+
+    def _count(self, method: str, code: str = PermissionDenied.code) -> None:
+        """Count a call if it ended in a denial."""
+        if code == PermissionDenied.code:
+            self._gate.refusals[code] += 1
+            self._gate.audit.count(self._caller, method, code, 1)
 
     def closed(self, connection: Connection) -> None:
         self._service.closed(connection)
-
-
-def _probe_view(status: Any) -> Any:
-    peers = {node: {"client_address": peer["client_address"]} for node, peer in status["peers"].items()}
-    return {name: status[name] for name in _PROBE_FIELDS} | {"peers": peers}
 
 
 def _refusal(request_id: int, error: FencepostError) -> Answer:
@@ -274,12 +276,7 @@ def _refusal(request_id: int, error: FencepostError) -> Answer:
 class _Intercepted:
     """The connection for one call: its reply passes through ``view``, and ``ended`` gets "ok" or the error code."""
 
-    def __init__(
-        self,
-        connection: Connection,
-        view: Callable[[Any], Any] = lambda body: body,
-        ended: Callable[[str], None] = lambda code: None,
-    ) -> None:
+    def __init__(self, connection: Connection, view: View | None, ended: Callable[[str], None]) -> None:
         self._connection = connection
         self._view = view
         self._ended = ended
@@ -289,7 +286,7 @@ class _Intercepted:
 
     def reply(self, request_id: int, body: Any) -> None:
         try:
-            body = self._view(body)
+            body = body if self._view is None else self._view(body)
         except FencepostError as error:
             self.reply_error(request_id, error)
         else:

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
+from ...api.log import BeginSnapshot, Capture, EndSnapshot, NextPart, Part
+from ...api.method import Empty, Reply, serves
 from ...core.configuration import encode_configuration
 from ...core.entry import Snapshot
 from ...core.errors import Busy, CommandInvalid, FencepostError, NotFound
@@ -19,7 +21,7 @@ from ...logs import get_logger
 from ..loop import RaftLoop
 from ..reads import LocalReads
 from ..runner import BlockingRunner
-from .calls import AdminCall, Reply, contained, request_failure
+from .calls import contained, request_failure
 
 _LOG = get_logger("fencepost.node")
 
@@ -36,11 +38,11 @@ class _Session:
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.chunks = chunks
-        self.waiting: list[Reply] = []
+        self.waiting: list[Reply[Any]] = []
         """The requests for the part that is being encoded. A client that loses its connection asks again."""
         self.encoded = 0
         """The number of parts encoded."""
-        self.part: dict[str, Any] | None = None
+        self.part: Part | None = None
         """The latest part, kept in case the client asks for it again."""
         self.expiry: asyncio.TimerHandle | None = None
 
@@ -67,26 +69,22 @@ class BackupCalls:
         self._sessions: dict[str, _Session] = {}
         self._begun = 0
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {"snapshot.begin": self.begin, "snapshot.next": self.next, "snapshot.end": self.end}
-
     # -- the calls --------------------------------------------------------------------------------
 
-    def begin(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """Capture the state, and answer with a session and the snapshot's label."""
+    @serves(BeginSnapshot)
+    def begin(self, request: BeginSnapshot, reply: Reply[Capture]) -> None:
         self._reads.read(self._capture, lambda body, error: reply(body, _client_error(error)))
 
-    def next(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``session``, ``sequence`` (0, 1, 2, …): a part, and whether it is the last."""
-        name = str(parameters.get("session") or "")
+    @serves(NextPart)
+    def next(self, request: NextPart, reply: Reply[Part]) -> None:
+        name, sequence = request.session, request.sequence
         session = self._sessions.get(name)
         if session is None:
             raise NotFound(
                 f"no session {name!r}: it has expired, or the node has restarted",
                 next_step="start the snapshot again",
             )
-        sequence = parameters.get("sequence")
-        if session.part is not None and session.part["sequence"] == sequence:
+        if session.part is not None and session.part.sequence == sequence:
             self._renew(name, session)
             reply(session.part, None)
             return
@@ -97,14 +95,14 @@ class BackupCalls:
             work = partial(_encode_part, session.chunks, session.encoded)
             self._runner.run(work, contained(reply, partial(self._encoded, name, session)))
 
-    def end(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """Close ``session``. Idempotent."""
-        self._drop(str(parameters.get("session") or ""))
-        reply({}, None)
+    @serves(EndSnapshot)
+    def end(self, request: EndSnapshot, reply: Reply[Empty]) -> None:
+        self._drop(request.session)
+        reply(Empty(), None)
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _capture(self) -> dict[str, Any]:
+    def _capture(self) -> Capture:
         if len(self._sessions) >= SESSIONS_MAX:
             raise Busy(f"{SESSIONS_MAX} snapshots are being saved from this node already", next_step="retry later")
         label = self._label()
@@ -113,15 +111,15 @@ class BackupCalls:
         session = self._sessions[name] = _Session(_cut(self._loop.applier.capture()))
         self._renew(name, session)
         _LOG.info("snapshot is being saved", last_index=label.last_index, session=name)
-        return {
+        return Capture(
             **self._identity,
-            "session": name,
-            "last_index": label.last_index,
-            "last_term": label.last_term,
-            "last_time_ns": label.last_time_ns,
-            "configuration": encode_configuration(label.configuration),
-            "configuration_index": label.configuration_index,
-        }
+            session=name,
+            last_index=label.last_index,
+            last_term=label.last_term,
+            last_time_ns=label.last_time_ns,
+            configuration=encode_configuration(label.configuration),
+            configuration_index=label.configuration_index,
+        )
 
     def _label(self) -> Snapshot:
         raft, applied = self._loop.raft, self._loop.applier.last_applied
@@ -179,15 +177,15 @@ def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
             yield chunk[start : start + PART_BYTES]
 
 
-def _encode_part(chunks: Iterator[bytes], sequence: int) -> dict[str, Any]:
+def _encode_part(chunks: Iterator[bytes], sequence: int) -> Part:
     pieces: list[bytes] = []
     size = 0
     for chunk in chunks:
         pieces.append(chunk)
         size += len(chunk)
         if size >= PART_BYTES:
-            return {"sequence": sequence, "data": b"".join(pieces), "last": False}
-    return {"sequence": sequence, "data": b"".join(pieces), "last": True}
+            return Part(sequence, b"".join(pieces), last=False)
+    return Part(sequence, b"".join(pieces), last=True)
 
 
 def _client_error(error: BaseException | None) -> FencepostError | None:

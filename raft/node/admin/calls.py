@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
-from ...core.errors import CommandInvalid, FencepostError, NotLeader, OutcomeUnknown, all_errors
+from ...api.method import Reply
+from ...core.errors import FencepostError, NotLeader, OutcomeUnknown, all_errors
 from ...core.events import Refused
 from ...logs import get_logger
 from ..loop import RaftLoop
@@ -14,17 +15,6 @@ from ..loop import RaftLoop
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _LOG = get_logger("fencepost.node")
-
-Query = Callable[[dict[str, Any]], Any]
-"""Answers one method of ``call``: parameters in, JSON-like body out. May raise FencepostError."""
-
-Reply = Callable[[Any, BaseException | None], None]
-
-AdminCall = Callable[[dict[str, Any], Reply], None]
-"""A method that answers through ``reply(body, error)``, now or later, on the node's loop."""
-
-TIMEOUT_S = 30.0
-TIMEOUT_MAX_S = 3600.0
 
 
 def request_failure(what: str, error: BaseException, event: str = "query raised") -> FencepostError:
@@ -35,7 +25,7 @@ def request_failure(what: str, error: BaseException, event: str = "query raised"
     return FencepostError(f"{what} raised {type(error).__name__}: {error}")
 
 
-def contained(reply: Reply, step: Callable[_P, None]) -> Callable[_P, None]:
+def contained(reply: Reply[Any], step: Callable[_P, None]) -> Callable[_P, None]:
     """Wrap a later step of a call, so that an exception fails the call instead of ending the node.
 
     Calls only read state and queue events for the core, so a step that stops halfway breaks no invariant.
@@ -51,7 +41,7 @@ def contained(reply: Reply, step: Callable[_P, None]) -> Callable[_P, None]:
 
 
 class _ContainedSink:
-    def __init__(self, reply: Reply, sink: object) -> None:
+    def __init__(self, reply: Reply[Any], sink: object) -> None:
         self._reply = reply
         self._sink = sink
 
@@ -62,7 +52,9 @@ class _ContainedSink:
 class PendingCall:
     """An admin call that waits for the cluster. It replies exactly once, by its deadline at the latest."""
 
-    def __init__(self, loop: RaftLoop, reply: Reply, timeout_s: float, overdue: Callable[[], FencepostError]) -> None:
+    def __init__(
+        self, loop: RaftLoop, reply: Reply[Any], timeout_s: float, overdue: Callable[[], FencepostError]
+    ) -> None:
         """``overdue()`` makes the error for a call that times out."""
         self.ended = False
         self._timers = loop.event_loop
@@ -96,14 +88,6 @@ class PendingCall:
         if self._pause is not None:
             self._pause.cancel()
         self._reply(body, error)
-
-
-def timeout_of(parameters: dict[str, Any]) -> float:
-    """``timeout_s`` of a call. Raises CommandInvalid, ValueError or TypeError."""
-    seconds = float(parameters.get("timeout_s") or TIMEOUT_S)
-    if not 0 < seconds <= TIMEOUT_MAX_S:
-        raise CommandInvalid(f"timeout_s of {seconds:g} must be above 0 and at most {TIMEOUT_MAX_S:g}")
-    return seconds
 
 
 def not_leader(leader: str, leader_address: Callable[[str], str]) -> NotLeader:

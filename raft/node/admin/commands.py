@@ -9,9 +9,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from ...api.commands import CancelCommand, CommandRequest, Decision, DiscardCommand, RedriveCommand, ResolveCommand
+from ...api.method import Reply, Token, serves
+from ...api.resources import Claimed, ClaimResource
 from ...core.entry import Entry, EntryKind
 from ...core.errors import CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
-from ...core.token import FencingToken, token_json
+from ...core.token import FencingToken
 from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, check_note, encode
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
@@ -21,7 +24,7 @@ from ...ports import Answered, Found
 from ...values import suggested
 from ..loop import RaftLoop
 from ..waiters.proposals import ProposalSink
-from .calls import AdminCall, PendingCall, Reply, require_leader, timeout_of, unknown
+from .calls import PendingCall, require_leader, unknown
 
 _FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
 
@@ -55,24 +58,15 @@ class CommandCalls:
     """This node's tenure, once it has applied everything that earlier leaders committed."""
     leader_address: Callable[[str], str]
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {
-            "command.cancel": self.cancel,
-            "command.redrive": self.redrive,
-            "command.resolve": self.resolve,
-            "command.discard": self.discard,
-            "resource.claim": self.claim,
-        }
-
-    def cancel(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``note``, ``timeout_s``. If an attempt may be running, cancellation is only requested."""
-        tenure, operation, note = self._find(parameters)
+    @serves(CancelCommand)
+    def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
+        tenure, operation, note = self._find(request)
         if operation.state is OperationState.CANCELLED:
             reply(_body(operation, "cancelled"), None)
             return
         if operation.state in AT_REST:
             raise _wrong(operation, "it can no longer be cancelled")
-        call = self._call(parameters, reply, operation, "cancelled")
+        call = self._call(request, reply, operation, "cancelled")
         # From now on none of its effects begins before its dispatch is committed, which is after this in the log.
         tenure.hold(operation)
 
@@ -83,16 +77,16 @@ class CommandCalls:
 
         tenure.ask(operation, call.contained(answered))
 
-    def redrive(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``note``, ``not_applied`` (asserted by the operator), ``timeout_s``."""
-        tenure, operation, note = self._find(parameters)
+    @serves(RedriveCommand)
+    def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
+        tenure, operation, note = self._find(request)
         if operation.state is not OperationState.DEAD:
             raise _wrong(operation, "only a dead letter can be redriven")
-        call = self._call(parameters, reply, operation, "redriven")
+        call = self._call(request, reply, operation, "redriven")
         entry = Redrive(operation.operation_id, note)
         doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
         doubtful = doubtful or operation.rows[-1].note == UNRECORDED  # It may have been redriven before a restore.
-        if not doubtful or parameters.get("not_applied"):
+        if not doubtful or request.not_applied:
             self._propose(call, operation, entry, "redriven")
             return
 
@@ -112,24 +106,23 @@ class CommandCalls:
 
         tenure.ask(operation, call.contained(answered))
 
-    def discard(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``note``, ``timeout_s``."""
-        _, operation, note = self._find(parameters)
+    @serves(DiscardCommand)
+    def discard(self, request: DiscardCommand, reply: Reply[Decision]) -> None:
+        _, operation, note = self._find(request)
         if operation.state is not OperationState.DEAD:
             raise _wrong(operation, "only a dead letter can be discarded")
-        call = self._call(parameters, reply, operation, "discarded")
+        call = self._call(request, reply, operation, "discarded")
         self._propose(call, operation, Discard(operation.operation_id, note), "discarded")
 
-    def resolve(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``id``, ``as`` (``done`` or ``failed``), ``note`` (required), ``result`` (if done), ``timeout_s``."""
-        tenure, operation, note = self._find(parameters)
-        finding = _FINDINGS.get(str(parameters.get("as")))
+    @serves(ResolveCommand)
+    def resolve(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
+        tenure, operation, note = self._find(request)
+        finding = _FINDINGS.get(request.finding)
         if finding is None:
             raise CommandInvalid("'as' must be done or failed")
         if not note:
             raise CommandInvalid("a resolution needs a note: who checked, and how", next_step="--note TEXT")
-        result = parameters.get("result") or b""
-        result = result.encode() if isinstance(result, str) else result
+        result = request.result.encode() if isinstance(request.result, str) else request.result or b""
         if not isinstance(result, bytes):
             raise CommandInvalid("a result must be bytes or a string")
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
@@ -139,21 +132,21 @@ class CommandCalls:
         retried = operation.state not in AT_REST and operation.unsure and tenure.has(operation.resource)
         if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
             raise _wrong(operation, "only a command in doubt or a dead letter can be resolved")
-        call = self._call(parameters, reply, operation, "resolved")
+        call = self._call(request, reply, operation, "resolved")
         entry = Resolve(operation.operation_id, finding, 0, None, result, note)
         if retried:
             tenure.withdraw(operation, lambda: self._propose(call, operation, entry, "resolved"))
         else:
             self._propose(call, operation, entry, "resolved")
 
-    def claim(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``name``. Claims the resource's fence again, for example after a restore."""
+    @serves(ClaimResource)
+    def claim(self, request: ClaimResource, reply: Reply[Claimed]) -> None:
         tenure = self._leading()
-        name = str(parameters.get("name", ""))
+        name = request.name
         if not tenure.has(name):
             raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
         tenure.claim_again(name)
-        reply({"resource": name, "token": token_json(tenure.token)}, None)
+        reply(Claimed(name, Token.of(tenure.token)), None)
 
     # -- helpers -----------------------------------------------------------------------------------
 
@@ -164,17 +157,17 @@ class CommandCalls:
             raise NotLeader("this leader is still catching up", next_step="retry")
         return tenure
 
-    def _find(self, parameters: dict[str, Any]) -> tuple[Tenure, Operation, str]:
+    def _find(self, request: CommandRequest) -> tuple[Tenure, Operation, str]:
         tenure = self._leading()
-        operation_id, note = str(parameters.get("id", "")), str(parameters.get("note") or "")
+        operation_id, note = request.id, request.note
         check_note(note)
         operation = self.machine.operations.get(operation_id)
         if operation is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
         return tenure, operation, note
 
-    def _call(self, parameters: dict[str, Any], reply: Reply, operation: Operation, word: str) -> PendingCall:
-        return PendingCall(self.loop, reply, timeout_of(parameters), lambda: _unknown(operation, word))
+    def _call(self, request: CommandRequest, reply: Reply[Any], operation: Operation, word: str) -> PendingCall:
+        return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(operation, word))
 
     def _propose(self, call: PendingCall, operation: Operation, entry: OutboxEntry, word: str) -> None:
         sink = call.contained_sink(_RequestSink(call, operation, word))
@@ -207,7 +200,7 @@ class _RequestSink(ProposalSink):
         elif self._word != "cancelled" and not results[0]:
             self._call.fail(_wrong(operation, f"it was not {self._word}"))
         else:
-            self._call.answer(_body(operation, self._word) | {"entry_index": entries[0].index})
+            self._call.answer(_body(operation, self._word, entries[0].index))
 
     def lost(self, keys: Sequence[None]) -> None:
         self.refused(keys, "LEADERSHIP_LOST", "")
@@ -221,15 +214,9 @@ def _unknown(operation: Operation, word: str) -> OutcomeUnknown:
     return unknown(f"{operation.operation_id!r} is {word}", next_step)
 
 
-def _body(operation: Operation, did: str) -> dict[str, Any]:
-    return {
-        "id": operation.operation_id,
-        "did": did,
-        "definite": did != "requested",
-        "state": operation.state.value,
-        "attempt": operation.attempt,
-        "error": operation.error or None,
-    }
+def _body(operation: Operation, did: str, entry_index: int | None = None) -> Decision:
+    state, attempt, error = operation.state, operation.attempt, operation.error or None
+    return Decision(operation.operation_id, did, did != "requested", state, attempt, error, entry_index)
 
 
 def _wrong(operation: Operation, why: str, next_step: str = "") -> WrongState:

@@ -7,6 +7,8 @@ from typing import Any
 
 import msgspec
 
+from ...api.cluster import Upgrade, UpgradeCluster
+from ...api.method import TIMEOUT_S, Reply, serves
 from ...core.entry import Entry, EntryKind, Snapshot
 from ...core.errors import LeadershipLost, NotLeader, OutcomeUnknown
 from ...core.events import Refused
@@ -16,7 +18,7 @@ from ..apply.cluster import RaiseLevel, encode_change, level_entry
 from ..loop import RaftLoop
 from ..observers import LoopObserver
 from ..waiters.proposals import ProposalSink
-from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
+from .calls import PendingCall, refused_as, require_leader, unknown
 
 _LOG = get_logger("fencepost.node")
 
@@ -80,16 +82,13 @@ class FeatureLevels(LoopObserver):
             next_step=f"once every member runs {FIRST_VERSIONS[level]} or later:  fencepost cluster upgrade",
         )
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {"cluster.upgrade": self._upgrade}
-
-    def propose(self, data: bytes, parameters: dict[str, Any], reply: Reply, answer: Callable[[bool], Any]) -> None:
+    def propose(self, data: bytes, timeout_s: float, reply: Reply[Any], answer: Callable[[bool], Any]) -> None:
         """Propose a ``CLUSTER`` entry for a call, and reply with ``answer(result)``, which may raise."""
-        call = PendingCall(self._loop, reply, timeout_of(parameters), _unknown)
+        call = PendingCall(self._loop, reply, timeout_s, _unknown)
         sink = call.contained_sink(_Sink(call, answer, self._leader_address))
         self._loop.propose_internal(EntryKind.CLUSTER, (data,), sink, (None,))
 
-    def after_followers(self, reply: Reply) -> Reply:
+    def after_followers(self, reply: Reply[Any]) -> Reply[Any]:
         """Delays a successful reply until every follower has heard of the commit, for at most three heartbeats."""
         loop, raft = self._loop, self._loop.raft
         heartbeat = raft.options.heartbeat_interval
@@ -103,18 +102,19 @@ class FeatureLevels(LoopObserver):
 
         return lambda body, error: reply(body, error) if error else check(body, raft.commit_index, loop.now())
 
-    def _upgrade(self, parameters: dict[str, Any], reply: Reply) -> None:
+    @serves(UpgradeCluster)
+    def _upgrade(self, request: UpgradeCluster, reply: Reply[Upgrade]) -> None:
         require_leader(self._loop, self._leader_address)
-        body = {"previous_level": self.level, "feature_level": SUPPORTED_LEVEL}
+        body = Upgrade(self.level, SUPPORTED_LEVEL)
         if self.level < SUPPORTED_LEVEL and (obstacles := self._obstacles()):
             raise UpgradeRefused(
                 f"cannot raise the feature level to {SUPPORTED_LEVEL}: {'; '.join(obstacles)}",
                 next_step=f"retry once every member is up and runs {FIRST_VERSIONS[SUPPORTED_LEVEL]} or later",
             )
-        if self.level == SUPPORTED_LEVEL or parameters.get("dry_run"):
+        if self.level == SUPPORTED_LEVEL or request.dry_run:
             reply(body, None)
         else:
-            self.propose(level_entry(SUPPORTED_LEVEL), parameters, reply, lambda _: body)
+            self.propose(level_entry(SUPPORTED_LEVEL), request.limit_s, reply, lambda _: body)
 
     def _obstacles(self) -> list[str]:
         """A disconnected member counts, because it may have been downgraded since its last handshake."""
@@ -176,7 +176,7 @@ class FeatureLevels(LoopObserver):
         ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
         if ready and self._raised_in_term != term and (self._needed or not self._unmet()):
             self._raised_in_term = term
-            self.propose(level_entry(self._common_level()), {}, self._raise_ended, bool)
+            self.propose(level_entry(self._common_level()), TIMEOUT_S, self._raise_ended, bool)
 
     def _raise_ended(self, body: Any, error: BaseException | None) -> None:
         self._raised_in_term = 0

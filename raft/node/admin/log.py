@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from msgspec import structs
 
+from ...api.log import PAGE_ENTRIES, GetEntries, LogPage
+from ...api.method import Reply, serves
 from ...core.entry import Entry, EntryKind
-from ...core.errors import CommandInvalid, NotFound
-from ..apply.cluster import CreateToken, decode_change, encode_change
+from ...core.errors import NotFound
+from ..apply.cluster import CreateToken, RevokeCertificate, RevokeToken, decode_change, encode_change
 from ..loop import RaftLoop
 from ..runner import BlockingRunner
-from .calls import AdminCall, Reply, contained, request_failure
+from .calls import contained, request_failure
 
-PAGE_ENTRIES = 1000
 PAGE_BYTES = 4 << 20
 
 ReadEntries = Callable[[int, int, int], list[Entry]]
@@ -30,21 +30,14 @@ class LogCalls:
         self._runner = runner
         self._read = read
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {"log.entries": self.entries}
-
-    def entries(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``after_index`` or ``last`` (a count from the end), and ``limit``. Compacted entries are skipped."""
+    @serves(GetEntries)
+    def entries(self, request: GetEntries, reply: Reply[LogPage]) -> None:
         raft = self._loop.raft
         log, committed = raft.log, raft.commit_index
-        limit = _count(parameters, "limit", PAGE_ENTRIES)
-        if parameters.get("last") is not None:
-            after = committed - _count(parameters, "last", 0)
-        else:
-            after = _count(parameters, "after_index", 0)
+        after = request.after_index if request.last is None else committed - request.last
         start = max(after + 1, log.first_index)
-        end = min(committed, start + min(limit, PAGE_ENTRIES) - 1)
-        answer = partial(self._answer, reply, log.first_index, committed)
+        end = min(committed, start + min(request.limit, PAGE_ENTRIES) - 1)
+        answer = partial(_answer, request, reply, LogPage([], log.first_index, committed))
         if start > end:
             answer([], None)
         elif start >= log.window_start:
@@ -54,22 +47,31 @@ class LogCalls:
             work = partial(self._read, start, min(end, raft.durable_index), PAGE_BYTES)
             self._runner.run(work, contained(reply, answer))
 
-    def _answer(
-        self, reply: Reply, first: int, committed: int, entries: list[Entry] | None, error: BaseException | None
-    ) -> None:
-        if error is None:
-            rows = [list(_redacted(entry)) for entry in entries or ()]
-            reply({"entries": rows, "first_index": first, "commit_index": committed}, None)
-        elif isinstance(error, NotFound):
-            reply(None, NotFound(error.message, next_step="the entries have just been compacted; try again"))
-        else:
-            reply(None, request_failure("reading the log", error, "log could not be read"))
+
+def _answer(
+    request: GetEntries, reply: Reply[LogPage], page: LogPage, entries: list[Entry] | None, error: BaseException | None
+) -> None:
+    if error is None:
+        page.entries = [_redacted(entry, request.hide_credentials) for entry in entries or ()]
+        reply(page, None)
+    elif isinstance(error, NotFound):
+        reply(None, NotFound(error.message, next_step="the entries have just been compacted; try again"))
+    else:
+        reply(None, request_failure("reading the log", error, "log could not be read"))
 
 
-def _redacted(entry: Entry) -> Entry:
-    if entry.kind == EntryKind.CLUSTER and isinstance(change := decode_change(entry), CreateToken):
-        return entry._replace(data=encode_change(structs.replace(change, sha256="")))
-    return entry
+def _redacted(entry: Entry, hide_credentials: bool) -> Entry:
+    """Nobody sees a token's hash. With ``hide_credentials``, only the kind of change is left."""
+    if entry.kind != EntryKind.CLUSTER:
+        return entry
+    match change := decode_change(entry):
+        case CreateToken():
+            change = CreateToken("", "", (), "") if hide_credentials else structs.replace(change, sha256="")
+        case RevokeToken() | RevokeCertificate() if hide_credentials:
+            change = type(change)("")
+        case _:
+            return entry
+    return entry._replace(data=encode_change(change))
 
 
 def _fitting(entries: list[Entry]) -> list[Entry]:
@@ -79,12 +81,3 @@ def _fitting(entries: list[Entry]) -> list[Entry]:
         if size > PAGE_BYTES and place:
             return entries[:place]
     return entries
-
-
-def _count(parameters: dict[str, Any], name: str, default: int) -> int:
-    value = parameters.get(name)
-    if value is None:
-        return default
-    if type(value) is not int or value < 0:
-        raise CommandInvalid(f"{name} of {value!r} is not a non-negative integer")
-    return value

@@ -9,35 +9,23 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
-from ...core.configuration import Change, ChangeKind, Configuration, ConfigurationInvalid, change_simply
+from ...api.members import AddMember, MemberChange, MemberRequest, Membership, PromoteMember, RemoveMember
+from ...api.method import Reply, serves
+from ...core.configuration import Change, ChangeKind, ConfigurationInvalid, change_simply
 from ...core.entry import EntryKind
 from ...core.errors import Busy, ChangeRefused, CommandInvalid, FencepostError, LeadershipLost, NotCaughtUp, NotLeader
 from ...core.events import Refused
 from ...core.level import KnownLevels, LevelUnsupported
 from ..apply.cluster import RaiseLevel, decode_change
 from ..loop import RaftLoop
-from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
+from .calls import PendingCall, refused_as, require_leader, unknown
 
 _NODE_ID = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _ADDRESS = re.compile(r"\S+:[0-9]{1,5}")
 
 NOT_YET = frozenset({NotCaughtUp.code, Busy.code})
 """The codes of temporary refusals."""
-
-
-def configuration_json(configuration: Configuration) -> dict[str, Any]:
-    return {
-        "voters": list(configuration.voters),
-        "outgoing": list(configuration.outgoing),
-        "learners": list(configuration.learners),
-        "learners_next": list(configuration.learners_next),
-        "retired": list(configuration.retired),
-        "addresses": dict(configuration.addresses),
-        "joint": configuration.is_joint,
-        "quorum": configuration.quorum,
-    }
 
 
 @dataclass
@@ -50,12 +38,9 @@ class MemberCalls:
     """Peer addresses by node id."""
     levels: KnownLevels = field(default_factory=KnownLevels)
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {"member.add": self.add, "member.promote": self.promote, "member.remove": self.remove}
-
-    def add(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``node``, ``address``, ``learner`` (do not promote), ``timeout_s``, ``dry_run``."""
-        node, address = _node_id(parameters), str(parameters.get("address") or "")
+    @serves(AddMember)
+    def add(self, request: AddMember, reply: Reply[MemberChange]) -> None:
+        node, address = _checked(request.node), request.address
         configuration = self.loop.raft.configuration
         if _ADDRESS.fullmatch(address) is None:
             raise CommandInvalid(f"{address!r} is not a valid peer address", next_step="write it as host:port")
@@ -73,29 +58,29 @@ class MemberCalls:
         except LevelUnsupported as error:
             raise _refused(error.message, error.next_step) from None
         steps = [Change(ChangeKind.ADD_LEARNER, node, address)]
-        if not parameters.get("learner"):
+        if not request.learner:
             steps.append(Change(ChangeKind.ADD_VOTER, node))
-        self._begin(parameters, reply, steps)
+        self._begin(request, reply, steps)
 
-    def promote(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``node``, ``timeout_s``, ``dry_run``."""
-        node = _node_id(parameters)
+    @serves(PromoteMember)
+    def promote(self, request: PromoteMember, reply: Reply[MemberChange]) -> None:
+        node = _checked(request.node)
         configuration = self.loop.raft.configuration
         if node in configuration.voters:
             raise _refused(f"{node} is a voter already")
         if node not in configuration.learners:
             raise _refused(f"{node} is not a learner of this cluster", f"fencepost member add {node} HOST:PORT")
-        self._begin(parameters, reply, [Change(ChangeKind.ADD_VOTER, node)])
+        self._begin(request, reply, [Change(ChangeKind.ADD_VOTER, node)])
 
-    def remove(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``node``, ``timeout_s``, ``dry_run``."""
-        node = _node_id(parameters)
+    @serves(RemoveMember)
+    def remove(self, request: RemoveMember, reply: Reply[MemberChange]) -> None:
+        node = _checked(request.node)
         configuration = self.loop.raft.configuration
         if node in configuration.retired:
             raise _refused(f"{node} was removed already")
         if node not in configuration.members:
             raise _refused(f"{node} is not a member of this cluster")
-        self._begin(parameters, reply, [Change(ChangeKind.REMOVE, node)])
+        self._begin(request, reply, [Change(ChangeKind.REMOVE, node)])
 
     def _level_is_rising(self) -> bool:
         """Until the new level is applied, a node that is too old for it would be admitted."""
@@ -104,11 +89,10 @@ class MemberCalls:
         pending = log.slice(start, log.last_index) if start <= log.last_index else ()
         return any(each.kind == EntryKind.CLUSTER and isinstance(decode_change(each), RaiseLevel) for each in pending)
 
-    def _begin(self, parameters: dict[str, Any], reply: Reply, steps: list[Change]) -> None:
+    def _begin(self, request: MemberRequest, reply: Reply[MemberChange], steps: list[Change]) -> None:
         require_leader(self.loop, self.leader_address)
         if self._level_is_rising():
             raise NotLeader("the feature level is being raised", next_step="retry")
-        timeout_s = timeout_of(parameters)
         planned = self.loop.raft.configuration
         if not planned.is_joint:
             try:
@@ -116,14 +100,13 @@ class MemberCalls:
                     planned = change_simply(planned, [step])
             except ConfigurationInvalid as error:
                 raise _refused(str(error)) from error
-        if parameters.get("dry_run"):
-            reply({"dry_run": True, "configuration": configuration_json(planned)}, None)
+        if request.dry_run:
+            reply(MemberChange(dry_run=True, configuration=Membership.of(planned)), None)
         else:
-            _MembershipChange(self, reply, timeout_s, steps).next_step()
+            _MembershipChange(self, reply, request.limit_s, steps).next_step()
 
 
-def _node_id(parameters: dict[str, Any]) -> str:
-    node = str(parameters.get("node") or "")
+def _checked(node: str) -> str:
     if _NODE_ID.fullmatch(node) is None:
         raise CommandInvalid(f"{node!r} is not a valid node id: use up to 64 letters, digits, '_', '.' or '-'")
     return node
@@ -136,7 +119,7 @@ def _refused(text: str, next_step: str = "fencepost member list") -> ChangeRefus
 class _MembershipChange:
     """A ``ChangeSink`` that commits the steps of one call in turn."""
 
-    def __init__(self, calls: MemberCalls, reply: Reply, timeout_s: float, steps: list[Change]) -> None:
+    def __init__(self, calls: MemberCalls, reply: Reply[MemberChange], timeout_s: float, steps: list[Change]) -> None:
         self._calls = calls
         self._loop = calls.loop
         self._steps = steps
@@ -176,9 +159,8 @@ class _MembershipChange:
         if self._done < len(self._steps):
             self.next_step()
             return
-        configuration = self._loop.raft.configuration_at(index)[1]
-        body = {"node": self._node, "index": index, "term": term, "configuration": configuration_json(configuration)}
-        self._call.answer(body)
+        configuration = Membership.of(self._loop.raft.configuration_at(index)[1])
+        self._call.answer(MemberChange(node=self._node, index=index, term=term, configuration=configuration))
 
     def lost(self) -> None:
         why = "another leader was elected before it was committed"

@@ -1,30 +1,49 @@
-"""Routes admin calls to their handlers by method name."""
+"""Routes admin calls to their handlers."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import inspect
+from collections.abc import Callable, Iterable
+from functools import cache
 from typing import Any
 
-from ...core.errors import CommandInvalid, NotFound
-from ...ports import Connection
-from ..reads import Consistency, LocalReads, consistency_of
-from .calls import AdminCall, Query, request_failure
+from msgspec.structs import replace
 
-CONFIRMED = frozenset({"command.get", "command.list", "member.list", "token.list", "scope.list", "scope.get"})
-"""Queries that are linearizable by default. The others default to the local state."""
+from ...api.method import Query, Request, to_wire
+from ...core.errors import NotFound
+from ...ports import Connection
+from ..reads import LocalReads
+from .calls import request_failure
 
 
 class CallRouter:
     """Replies once to each call, and labels query results with their consistency and age."""
 
-    def __init__(self, reads: LocalReads, queries: Mapping[str, Query], slow_queries: Mapping[str, AdminCall]) -> None:
-        self.queries = dict(queries)
-        self.slow_queries = dict(slow_queries)
+    def __init__(self, reads: LocalReads, owners: Iterable[Any]) -> None:
+        """The handlers are the methods of ``owners`` that are marked with ``serves``."""
         self._reads = reads
+        self.handlers: dict[str, tuple[type[Request[Any]], Callable[..., Any]]] = {
+            request.method.name: (request, getattr(owner, name))
+            for owner in owners
+            for name, request in _served_by(owner.__class__)
+        }
+
+    def request_type(self, method: str) -> type[Request[Any]]:
+        if method not in self.handlers:
+            raise NotFound(f"no method {method!r} in this version")
+        return self.handlers[method][0]
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
-        slow = self.slow_queries.get(method)
-        answered = begun = False
+        try:
+            request = self.request_type(method).parse(parameters)
+        except Exception as error:
+            connection.reply_error(request_id, request_failure(method, error))
+        else:
+            self.serve(connection, request_id, request)
+
+    def serve(self, connection: Connection, request_id: int, request: Request[Any]) -> None:
+        method, answered = request.method, False
+        handler = self.handlers[method.name][1]
 
         def reply(body: Any, error: BaseException | None) -> None:
             nonlocal answered
@@ -32,33 +51,22 @@ class CallRouter:
                 return
             answered = True
             if error is None:
-                connection.reply(request_id, body)
-            elif isinstance(error, TypeError | ValueError | OverflowError) and not begun:
-                connection.reply_error(request_id, CommandInvalid(f"parameters of {method}: {error}"))
+                connection.reply(request_id, to_wire(body))
             else:
-                connection.reply_error(request_id, request_failure(method, error))
+                connection.reply_error(request_id, request_failure(method.name, error))
 
         try:
-            if slow is not None:
-                slow(parameters, reply)
-                begun = True  # It may take effect from here on, so a later exception is no refusal.
+            if isinstance(request, Query) and (consistency := request.consistency or method.consistency):
+                request.consistency = consistency
+                self._reads.read(
+                    lambda: replace(handler(request), read=self._reads.label(consistency)), reply, consistency
+                )
             else:
-                self._ask(method, parameters, reply)
+                handler(request, reply)
         except Exception as error:
             reply(None, error)
 
-    def _ask(self, method: str, parameters: dict[str, Any], reply: Any) -> None:
-        query = self.queries.get(method)
-        if query is None:
-            raise NotFound(f"no method {method!r} in this version")
-        default = Consistency.LINEARIZABLE if method in CONFIRMED else Consistency.STALE
-        consistency = consistency_of(parameters.get("consistency"), default)
-        asked = {**parameters, "consistency": consistency.value}
 
-        def answer() -> Any:
-            body = query(asked)
-            if isinstance(body, dict):
-                body = {**body, "read": self._reads.label(consistency)}
-            return body
-
-        self._reads.read(answer, reply, consistency)
+@cache
+def _served_by(owner: type) -> list[tuple[str, type[Request[Any]]]]:
+    return [(name, each.serves) for name, each in inspect.getmembers(owner) if hasattr(each, "serves")]

@@ -10,11 +10,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from ...api.cluster import Leader, StepDown, TransferLeader
+from ...api.method import Reply, serves
 from ...core.errors import FencepostError, TransferRefused
 from ...core.events import Refused
 from ...logs import get_logger
 from ..loop import RaftLoop
-from .calls import AdminCall, PendingCall, Reply, refused_as, require_leader, timeout_of, unknown
+from .calls import PendingCall, refused_as, require_leader, unknown
 
 _LOG = get_logger("fencepost.node")
 
@@ -38,18 +40,15 @@ class TransferCalls:
     effects: Draining
     leader_address: Callable[[str], str]
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {"cluster.transfer_leader": self.transfer_leader, "cluster.step_down": self.step_down}
-
-    def transfer_leader(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``target`` (default: the most up-to-date follower), ``timeout_s``."""
+    @serves(TransferLeader)
+    def transfer_leader(self, request: TransferLeader, reply: Reply[Leader]) -> None:
         require_leader(self.loop, self.leader_address)
-        timeout_s, target = timeout_of(parameters), str(parameters.get("target") or "")
+        timeout_s, target = request.limit_s, request.target
         extra: dict[str, bool] = {}
 
         def finish(body: Any, error: BaseException | None) -> None:
             self.effects.end_drain()
-            reply(body and body | extra, error)
+            reply(body and Leader(body.leader, body.term, **extra), error)
 
         def transfer(drained: bool) -> None:
             if not extra and not call.ended:  # The first of "drained" and "waited long enough" counts.
@@ -60,10 +59,10 @@ class TransferCalls:
         call.later(min(timeout_s / 2, DRAIN_S), lambda: transfer(False))
         self.effects.begin_drain(lambda: transfer(True))
 
-    def step_down(self, parameters: dict[str, Any], reply: Reply) -> None:
-        """``timeout_s``. Replies once there is a leader again, which may be this node."""
+    @serves(StepDown)
+    def step_down(self, request: StepDown, reply: Reply[Leader]) -> None:
         require_leader(self.loop, self.leader_address)
-        timeout_s = timeout_of(parameters)
+        timeout_s = request.limit_s
         call = PendingCall(self.loop, reply, timeout_s, _no_leader_seen)
         sink = call.contained_sink(_TransferSink(self, call, may_be_reelected=True))
         self.loop.transfers.begun(sink, self.loop.now() + int(timeout_s * 1e9))
@@ -85,7 +84,7 @@ class TransferCalls:
             elif error is not None:
                 _LOG.warning("leadership not handed over", reason=str(error))
             if not leader.done():
-                leader.set_result(body["leader"] if body else "")
+                leader.set_result(body.leader if body else "")
 
         call = PendingCall(self.loop, finish, timeout_s, lambda: timed_out)
         self.loop.transfer_leadership("", _TransferSink(self, call))
@@ -101,7 +100,7 @@ class _TransferSink:
     may_be_reelected: bool = False
 
     def done(self, leader: str, term: int) -> None:
-        self.call.answer({"leader": leader, "term": term})
+        self.call.answer(Leader(leader, term))
 
     def refused(self, refusal: Refused) -> None:
         self.call.fail(refused_as(refusal, self.calls.leader_address, "fencepost status"))

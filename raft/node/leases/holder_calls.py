@@ -6,32 +6,16 @@ cannot delay renewals by much. Limits are checked here and not at apply, so that
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
-import msgspec
-
+from ...api import leases as api
+from ...api.method import Empty, Reply, serves
 from ...coordination.codec import Checkpoint, Grant, Revoke
-from ...coordination.protocol import (
-    WAIT_S,
-    CheckpointCall,
-    GrantCall,
-    KeepAliveCall,
-    Report,
-    RevokeCall,
-    SessionCall,
-    Standing,
-    checked_name,
-    lease_key,
-    lease_number,
-    session_hash,
-)
+from ...coordination.protocol import WAIT_S, Report, Standing, checked_name, lease_key, lease_number, session_hash
 from ...coordination.state import checkpoint_size
-from ...core.errors import Busy, CommandInvalid, LeaseLost, TooLarge
-from ..admin.calls import AdminCall, Reply
+from ...core.errors import Busy, LeaseLost, TooLarge
 from .keeper import LeaseKeeper
 from .quorum import Quorum
-
-C = TypeVar("C", bound=SessionCall)
 
 LEASES_MAX = 250_000
 WAITERS_MAX = 10_000
@@ -49,49 +33,36 @@ class HolderCalls:
         self._in_flight_by_scope: dict[str, int] = {}
         self._in_flight_bytes = 0
 
-    def methods(self) -> dict[str, AdminCall]:
-        return {
-            "lease.grant": self._grant,
-            "lease.keep_alive": self._keep_alive,
-            "lease.revoke": self._revoke,
-            "lease.checkpoint": self._checkpoint,
-            "lease.wait": self._wait,
-        }
-
-    def _parse(self, parameters: dict[str, Any], shape: type[C]) -> tuple[C, bytes]:
-        """Returns the parameters and the hash of their session."""
+    def _session(self, request: api.SessionRequest[Any]) -> bytes:
         self._quorum.require_leader()
-        try:
-            call = msgspec.convert(parameters, shape)
-        except msgspec.ValidationError as error:
-            raise CommandInvalid(f"invalid parameters: {error}") from error
-        return call, session_hash(call.session)
+        return session_hash(request.session)
 
-    def _grant(self, parameters: dict[str, Any], reply: Reply) -> None:
+    @serves(api.GrantLeases)
+    def _grant(self, request: api.GrantLeases, reply: Reply[api.Reports]) -> None:
         if self._in_flight >= GRANTS_IN_FLIGHT_MAX:
             raise Busy(f"{self._in_flight} requests for leases are in progress", next_step="retry")
-        call, session = self._parse(parameters, GrantCall)
+        session = self._session(request)
         keeper, term = self._keeper, self._keeper.term
-        for name in dict.fromkeys([row[1] for row in call.leases] + [row[3] for row in call.leases]):
+        for name in dict.fromkeys([row[1] for row in request.leases] + [row[3] for row in request.leases]):
             checked_name("scope or holder", name)
         grants: list[Grant] = []
         reports: list[Report] = []
-        for number, scope, ttl_ms, holder, queue in call.leases:
+        for number, scope, ttl_ms, holder, queue in request.leases:
             grant = Grant(keeper.incarnation, lease_key(session, number), scope, ttl_ms, holder, queue)
             if reason := self._limit_reached(grant):
                 reports.append((number, Standing.FULL, reason, b""))
             else:
                 grants.append(grant)
                 self._count(scope, 1)
-        keeper.counts["requested"] += len(call.leases)
+        keeper.counts["requested"] += len(request.leases)
         keeper.counts["refused"] += len(reports)
 
-        def granted(_: object) -> dict[str, Any]:
+        def granted(_: object) -> api.Reports:
             # Renewed, because the client counts from this request even if an earlier one created the lease.
             self._quorum.require_leader(term)
             now = keeper.loop.now()
             reports.extend(self._report(each.key, *keeper.renew(each.key, now, measured=False)) for each in grants)
-            return {"leases": reports}
+            return api.Reports(reports)
 
         def ended(body: Any, error: BaseException | None) -> None:
             while grants:
@@ -118,56 +89,60 @@ class HolderCalls:
         state = self._machine.state
         return lease_number(key), standing, token, state.checkpoints.get(state.leases[key].scope, b"") if token else b""
 
-    def _keep_alive(self, parameters: dict[str, Any], reply: Reply) -> None:
-        call, session = self._parse(parameters, KeepAliveCall)
+    @serves(api.RenewLeases)
+    def _keep_alive(self, request: api.RenewLeases, reply: Reply[api.Reports]) -> None:
+        session = self._session(request)
 
-        def renewed() -> dict[str, Any]:
+        def renewed() -> api.Reports:
             now, reports = self._keeper.loop.now(), []
-            for number, known in call.leases:
+            for number, known in request.leases:
                 key = lease_key(session, number)
                 standing, token = self._keeper.renew(key, now)
                 if token != known or not (token or standing is Standing.WAITING):
                     reports.append(self._report(key, standing, token))
-            return {"leases": reports}
+            return api.Reports(reports)
 
         self._quorum.confirm(reply, renewed)
 
-    def _revoke(self, parameters: dict[str, Any], reply: Reply) -> None:
-        call, session = self._parse(parameters, RevokeCall)
-        changes = [Revoke(self._keeper.incarnation, lease_key(session, number)) for number in call.leases]
-        self._quorum.commit(changes, reply, lambda _: {})
+    @serves(api.RevokeLeases)
+    def _revoke(self, request: api.RevokeLeases, reply: Reply[Empty]) -> None:
+        session = self._session(request)
+        changes = [Revoke(self._keeper.incarnation, lease_key(session, number)) for number in request.leases]
+        self._quorum.commit(changes, reply, lambda _: Empty())
 
-    def _checkpoint(self, parameters: dict[str, Any], reply: Reply) -> None:
-        call, session = self._parse(parameters, CheckpointCall)
-        key, state = lease_key(session, call.lease), self._machine.state
+    @serves(api.SaveCheckpoint)
+    def _checkpoint(self, request: api.SaveCheckpoint, reply: Reply[Empty]) -> None:
+        session = self._session(request)
+        key, state = lease_key(session, request.lease), self._machine.state
         old = state.checkpoints.get(state.leases[key].scope, b"") if key in state.leases else b""
-        growth = max(checkpoint_size(call.data) - checkpoint_size(old), 0)
+        growth = max(checkpoint_size(request.data) - checkpoint_size(old), 0)
         if growth and state.checkpoint_bytes + self._in_flight_bytes + growth > CHECKPOINTS_BYTES_MAX:
             raise TooLarge(
                 f"the checkpoints of all scopes have reached their limit of {CHECKPOINTS_BYTES_MAX} bytes",
                 next_step='delete those of unused scopes with leader.save(b"")',
             )
 
-        def saved(result: object) -> dict[str, Any]:
+        def saved(result: object) -> Empty:
             if result is None:
-                raise LeaseLost(f"token {call.token} no longer holds its scope")
-            return {}
+                raise LeaseLost(f"token {request.token} no longer holds its scope")
+            return Empty()
 
         def ended(body: Any, error: BaseException | None) -> None:
             self._in_flight_bytes -= growth
             reply(body, error)
 
         self._in_flight_bytes += growth
-        change = Checkpoint(self._keeper.incarnation, key, call.token, call.sequence, call.data)
+        change = Checkpoint(self._keeper.incarnation, key, request.token, request.sequence, request.data)
         self._quorum.commit([change], ended, saved)
 
-    def _wait(self, parameters: dict[str, Any], reply: Reply) -> None:
-        _, session = self._parse(parameters, SessionCall)
+    @serves(api.WaitForLeases)
+    def _wait(self, request: api.WaitForLeases, reply: Reply[api.News]) -> None:
+        session = self._session(request)
         keeper = self._keeper
         keeper.sessions.wake(session, Busy("replaced by a later call"))  # An abandoned poll would swallow the news.
 
-        def news() -> dict[str, Any]:
-            return {"leases": [lease_number(key) for key in keeper.news.pop(session, ())]}
+        def news() -> api.News:
+            return api.News([lease_number(key) for key in keeper.news.pop(session, ())])
 
         if session in keeper.news:
             reply(news(), None)

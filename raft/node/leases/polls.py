@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
+from ...api.method import Reply
 from ...core.errors import Busy, FencepostError
-from ..admin.calls import Reply, contained
+from ..admin.calls import contained
 from ..loop import RaftLoop
 
 K = TypeVar("K")
@@ -18,10 +19,10 @@ POLLS_MAX = 10_000
 class Polls(Generic[K]):
     def __init__(self, loop: RaftLoop) -> None:
         self._timers = loop.event_loop
-        self._waiting: dict[K, dict[Reply, tuple[Callable[[], Any], asyncio.TimerHandle]]] = {}
+        self._waiting: dict[K, dict[Reply[Any], tuple[Callable[[], Any], asyncio.TimerHandle]]] = {}
         self.count = 0
 
-    def add(self, key: K, reply: Reply, body: Callable[[], Any], timeout_s: float) -> None:
+    def add(self, key: K, reply: Reply[Any], body: Callable[[], Any], timeout_s: float) -> None:
         if self.count >= POLLS_MAX:
             raise Busy(f"{POLLS_MAX} calls are already waiting for a change", next_step="retry later")
         self.count += 1
@@ -36,7 +37,7 @@ class Polls(Generic[K]):
         for key in list(self._waiting):
             self.wake(key, error)
 
-    def _answer(self, key: K, reply: Reply, error: FencepostError | None = None) -> None:
+    def _answer(self, key: K, reply: Reply[Any], error: FencepostError | None = None) -> None:
         body, timer = self._waiting[key].pop(reply)
         timer.cancel()
         self.count -= 1

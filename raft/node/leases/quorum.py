@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from ...api.method import Reply
 from ...coordination.codec import Change, encode
 from ...core.entry import Entry, EntryKind
 from ...core.errors import Busy, FencepostError, LeadershipLost, NotLeader
-from ..admin.calls import Reply, contained, require_leader, unknown
+from ..admin.calls import contained, require_leader, unknown
 from ..reads import LocalReads
 from ..waiters.proposals import ProposalSink
 from .keeper import LeaseKeeper
@@ -32,7 +33,7 @@ class Quorum:
         self._require_level()
         return self._keeper.term
 
-    def confirm(self, reply: Reply, body: Callable[[], Any]) -> None:
+    def confirm(self, reply: Reply[Any], body: Callable[[], Any]) -> None:
         """Reply with ``body()`` once a majority has answered a heartbeat sent after now. Calls share rounds."""
         term = self.require_leader()
 
@@ -42,7 +43,7 @@ class Quorum:
 
         self._reads.read(confirmed, reply)
 
-    def commit(self, changes: Sequence[Change], reply: Reply, body: Callable[[Any], Any]) -> None:
+    def commit(self, changes: Sequence[Change], reply: Reply[Any], body: Callable[[Any], Any]) -> None:
         """Reply with ``body(result of the last change)`` once all are applied and the keeper has seen them."""
         answer = contained(reply, lambda result: reply(body(result), None))
         if changes:
@@ -53,7 +54,7 @@ class Quorum:
 
 
 class _Commit(ProposalSink):
-    def __init__(self, count: int, reply: Reply, done: Callable[[Any], object]) -> None:
+    def __init__(self, count: int, reply: Reply[Any], done: Callable[[Any], object]) -> None:
         self._left = count
         self._reply = reply
         self._done = done
