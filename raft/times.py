@@ -1,0 +1,44 @@
+"""Times and durations as programs give them, converted to nanoseconds."""
+
+from __future__ import annotations
+
+import math
+from datetime import UTC, datetime, timedelta
+
+from .core.errors import CommandInvalid, ConfigurationError
+from .core.options import SECOND
+
+Duration = float | timedelta
+"""A number of seconds, or a ``timedelta``."""
+
+FOREVER_NS = 36_500 * 86_400 * SECOND
+"""Longer durations are shortened to these hundred years, so that a time plus a duration always fits 64 bits."""
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_MICROSECOND = timedelta(microseconds=1)
+
+
+def seconds(duration: Duration) -> float:
+    """Raises :class:`ConfigurationError` for anything but a number or a ``timedelta``."""
+    if isinstance(duration, timedelta):
+        duration = duration.total_seconds()
+    if not isinstance(duration, int | float) or (isinstance(duration, float) and math.isnan(duration)):
+        raise ConfigurationError(f"{duration!r} is not a duration", next_step="give seconds or a timedelta")
+    return max(-FOREVER_NS / SECOND, min(duration, FOREVER_NS / SECOND))
+
+
+def duration_ns(duration: Duration) -> int:
+    return int(seconds(duration) * SECOND)
+
+
+def moment_ns(moment: datetime | timedelta | None, now_ns: int) -> int:
+    """Nanoseconds since the Unix epoch; 0 for None. A ``timedelta`` counts from now. Raises :class:`CommandInvalid`."""
+    if moment is None:
+        return 0
+    if isinstance(moment, timedelta):
+        return max(now_ns + moment // _MICROSECOND * 1000, 1)
+    if not isinstance(moment, datetime):
+        raise CommandInvalid(f"{moment!r} is not a time", next_step="give a datetime, or a timedelta from now")
+    if moment.utcoffset() is None:
+        raise CommandInvalid(f"{moment} has no time zone", next_step="set its tzinfo, or call astimezone()")
+    return max((moment - _EPOCH) // _MICROSECOND * 1000, 1)  # 0 would mean that there is no such time.
