@@ -8,7 +8,6 @@ A client file is TOML: a ``[client]`` table, and ``[contexts.NAME]`` tables with
 from __future__ import annotations
 
 import os
-from codecs import BOM_UTF16_LE
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -82,19 +81,14 @@ class ClientSettings:
         """Raises :class:`TlsFailed`."""
         from ..transport.tls.credentials import Credentials
 
-        token = self.access_token
-        if self.token_file:
-            # The message omits the path, in case the token itself was given in its place.
-            what = f"the token file ({self.sources['token_file']})"
-            try:
-                data = Path(self.token_file).read_bytes()
-            except OSError as error:
-                raise TlsFailed(f"cannot read {what}: {error.strerror}") from None
-            # Windows PowerShell redirects output as UTF-16.
-            token = data.decode("utf-16" if data.startswith(BOM_UTF16_LE) else "utf-8-sig", errors="replace")
-            if not token.strip():
-                raise TlsFailed(f"{what} is empty")
-        return Credentials(ca=self.ca, cert=self.cert, key=self.key, token=token, insecure=self.insecure)
+        files = {"ca": self.ca, "cert": self.cert, "key": self.key, "token_file": self.token_file}
+        try:
+            return Credentials(**files, token=self.access_token, insecure=self.insecure)
+        except TlsFailed as error:
+            if "the token file" not in error.message:
+                raise
+            named = f"the token file ({self.sources['token_file']})"
+            raise TlsFailed(error.message.replace("the token file", named)) from None
 
 
 def resolve(

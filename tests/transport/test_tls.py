@@ -134,6 +134,15 @@ async def test_a_node_that_is_down_does_not_hide_the_refusal_of_another(pki):
             await client.submit(Command("a", "ledger", "credit", "", b"{}"), timeout_s=0.01)
 
 
+def test_a_replaced_token_file_is_used_for_the_next_connection(tmp_path):
+    (file := tmp_path / "token").write_text("january")
+    credentials, sent = Credentials(token_file=file), []
+    for text in ("", "february\n"):
+        file.write_text(text)
+        sent.append(credentials._introduce(hello_of_client(), "127.0.0.1:1", encrypted=False).token)
+    assert sent == ["january", "february"]
+
+
 def test_a_token_is_sent_in_clear_only_on_loopback_or_with_consent():
     def hello(address, **options):
         return Credentials(token="secret", **options)._introduce(hello_of_client(), address, encrypted=False)

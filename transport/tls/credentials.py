@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
+from codecs import BOM_UTF16_LE
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,8 +27,9 @@ class Credentials:
     """The ``credentials`` of a :class:`Client` or :class:`SyncClient`. Raises :class:`TlsFailed` for unusable files.
 
     ``ca`` is a PEM file of trusted authorities, and turns on TLS. The client identifies itself with ``cert`` and
-    ``key`` (PEM files), or with ``token``. Changed files are read again for the next connection. Without TLS, a token
-    is sent only to loopback addresses, unless ``insecure`` is set; that never disables verification.
+    ``key`` (PEM files), or with ``token`` or ``token_file``. Changed files are read again for the next connection.
+    Without TLS, a token is sent only to loopback addresses, unless ``insecure`` is set; that never disables
+    verification.
     """
 
     _allow_plain = False
@@ -40,14 +43,14 @@ class Credentials:
         key: Path | str | None = None,
         token: str = "",
         insecure: bool = False,
+        token_file: Path | str | None = None,
     ) -> None:
         if key and not cert:
             raise TlsFailed("a key was given without its certificate", next_step="add cert (--cert FILE)")
         if cert and not ca:
             raise TlsFailed("a certificate was given without the cluster's authority", next_step="add ca (--ca FILE)")
-        self._token = token = token.removeprefix("\ufeff").strip()
-        if len(token) > TOKEN_LENGTH_MAX or not (token.isascii() and token.isprintable()):
-            raise TlsFailed(f"a token is one line of at most {TOKEN_LENGTH_MAX} ASCII characters")
+        self._token_file = Path(token_file).absolute() if token_file else None
+        self._token = _read_token(self._token_file) if self._token_file else _checked(token)
         self._insecure = insecure
         self.ca, self.cert, self.key = (Path(each).absolute() if each else None for each in (ca, cert, key))
         self._files = files = Files(self.ca, self.cert, self.key) if self.ca else None
@@ -67,12 +70,34 @@ class Credentials:
         return ClientLayer(inner, self._context, host.removesuffix("."))
 
     def _introduce(self, hello: Hello, address: str, *, encrypted: bool) -> Hello:
+        if self._token_file is not None and os.path.isfile(self._token_file):  # A pipe can be read only once.
+            with suppress(TlsFailed):  # Half replaced: the next connection tries again.
+                self._token = _read_token(self._token_file)
         if self._token and not (encrypted or self._insecure or is_loopback(address)):
             raise TlsFailed(
                 f"the token was not sent, because the connection to {address} would not be encrypted",
                 next_step="add ca (--ca FILE), or accept the risk with insecure (--insecure)",
             )
         return structs.replace(hello, token=self._token, on_behalf_of=self._on_behalf_of)
+
+
+def _checked(token: str) -> str:
+    token = token.removeprefix("\ufeff").strip()
+    if len(token) > TOKEN_LENGTH_MAX or not (token.isascii() and token.isprintable()):
+        raise TlsFailed(f"a token is one line of at most {TOKEN_LENGTH_MAX} ASCII characters")
+    return token
+
+
+def _read_token(path: Path) -> str:
+    """The messages omit the path, in case the token itself was given in its place."""
+    try:
+        data = path.read_bytes()
+    except OSError as error:
+        raise TlsFailed(f"cannot read the token file: {error.strerror}") from None
+    # Windows PowerShell redirects output as UTF-16.
+    if token := _checked(data.decode("utf-16" if data.startswith(BOM_UTF16_LE) else "utf-8", errors="replace")):
+        return token
+    raise TlsFailed("the token file is empty")
 
 
 class NodeCredentials(Credentials):
