@@ -24,8 +24,8 @@ import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
 from ..resources.common.settings import did_you_mean
-from .client_settings import ClientSettings, resolve
-from .output import FORMATS, Renderer, drop_stdout
+from ..transport.client.settings import FORMATS, ClientSettings, resolve
+from .output import Renderer, drop_stdout
 
 if TYPE_CHECKING:
     from ..transport.client.api import Client

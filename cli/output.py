@@ -35,7 +35,6 @@ from ..resources.common.settings import format_duration
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"
 """A note on an error that came after some of several requests were committed."""
-FORMATS = ("table", "json", "jsonl", "tsv")
 
 
 @dataclass(frozen=True)

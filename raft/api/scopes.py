@@ -10,7 +10,8 @@ from ..principal import READ
 from .method import Consistency, Int64, Query, QueryReply, Read, Timed, change, method
 
 PAGE = 100
-PageSize = Annotated[int, Meta(ge=1, le=1000)]
+PAGE_MAX = 1000
+PageSize = Annotated[int, Meta(ge=1, le=PAGE_MAX)]
 
 
 class Scope(Struct):

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.client_settings import DEFAULT_ENDPOINTS, resolve
 from fencepost.raft.core.errors import ConfigurationError
+from fencepost.transport.client.settings import DEFAULT_ENDPOINTS, resolve
 
 
 def test_precedence_is_flag_environment_context_file_default(tmp_path: Path) -> None:

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 import fencepost.runtime.process
-from fencepost.cli.client_settings import resolve
 from fencepost.raft.core.errors import StorageFull
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.storage.identity import DataDirectory
+from fencepost.transport.client.settings import resolve
 
 from ..runtime.test_config import GOOD, LEDGER
 from .running import run, run_json

@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
-from fencepost.cli.client_settings import resolve
 from fencepost.cli.commands.member_file import shared_tables
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.config_file import load
+from fencepost.transport.client.settings import resolve
 
 from ..runtime.test_config import GOOD, LEDGER
 from .running import PROGRAM, environment, run

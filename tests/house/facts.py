@@ -211,7 +211,7 @@ LIMITS = {
         ("raft.node.leases.holder_calls:GRANTS_IN_FLIGHT_MAX", "Uncommitted lease requests", "The client retries"),
         ("raft.node.leases.keeper:EXPIRING_MAX", "Uncommitted expiries", "The rest wait"),
         ("raft.node.leases.polls:POLLS_MAX", "Watches", "BUSY"),
-        ("raft.node.leases.scope_calls:PAGE_MAX", "Scopes per page", "COMMAND_INVALID"),
+        ("raft.api.scopes:PAGE_MAX", "Scopes per page", "COMMAND_INVALID"),
     ],
     "The leader": [
         ("raft.node.service:PENDING_MAX", "Unfinished commands", "BUSY"),

@@ -136,6 +136,8 @@ def _complaint_inside(found: Import, room: str) -> str | None:
         return None
     if found.importer == "transport.client.backup" and found.imported.startswith("storage.backup_"):
         return None
+    if found.importer == "transport.client.settings" and found.imported.startswith("resources.common.settings."):
+        return None
     if target not in MAY_IMPORT[room]:
         return f"{room} may not import {target}"
     if room == "transport" and target == "raft.outbox" and not found.imported.startswith(OF_THE_OUTBOX_TRANSPORT_KNOWS):

@@ -1,4 +1,6 @@
-"""Client settings. Precedence: flag, environment, context, file, default.
+"""The settings of the command line, and of a client that is given no endpoints.
+
+Precedence: flag, environment, context, file, default.
 
 A client file is TOML: a ``[client]`` table, and ``[contexts.NAME]`` tables with the same keys.
 ``cluster init`` writes one; commands find ``fencepost.toml`` in the working folder, else
@@ -13,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..raft.core.errors import ConfigurationError, TlsFailed
-from ..resources.common.settings import (
+from ...raft.core.errors import ConfigurationError, TlsFailed
+from ...resources.common.settings import (
     BOOL,
     DURATION,
     NAME,
@@ -29,12 +31,12 @@ from ..resources.common.settings import (
     settings_of,
     show,
 )
-from .output import FORMATS
 
 if TYPE_CHECKING:
-    from ..transport.tls.credentials import Credentials
+    from ..tls.credentials import Credentials
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
+FORMATS = ("table", "json", "jsonl", "tsv")
 _IDENTITY = ("cert", "token_file", "access_token")
 _BOOLEANS = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 
@@ -79,7 +81,7 @@ class ClientSettings:
 
     def credentials(self) -> Credentials:
         """Raises :class:`TlsFailed`."""
-        from ..transport.tls.credentials import Credentials
+        from ..tls.credentials import Credentials
 
         files = {"ca": self.ca, "cert": self.cert, "key": self.key, "token_file": self.token_file}
         try:
