@@ -31,7 +31,8 @@ from fencepost.storage.reader import read_log
 from fencepost.storage.snapshots import FileSnapshotStore
 from fencepost.transport.client.api import Client
 
-from ..cli.running import environment
+from ..cli.running import environment, run
+from ..waiting import eventually_async
 
 NODES = ("n1", "n2", "n3")
 
@@ -246,3 +247,18 @@ async def start_fencepost(
 
 def endpoints(cluster: LocalCluster, nodes: Sequence[str] = ()) -> str:
     return ",".join(cluster.endpoints[node] for node in nodes or cluster.nodes)
+
+
+async def command(cluster, line, code=0):
+    context = str(cluster.folder / "fencepost.toml")
+    result = await asyncio.to_thread(run, *line.split(), "--context", context)
+    assert result.exit_code == code, f"{line}: {result.output}"
+    return result.output
+
+
+async def on_every_node(cluster, holds):
+    async def look():
+        found = await cluster.statuses()
+        return len(found) == len(cluster.nodes) and all(map(holds, found.values()))
+
+    await eventually_async(look, within_s=60, what="the expected status")

@@ -13,8 +13,7 @@ from fencepost.raft.ports import Wait
 from fencepost.raft.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.transport.tls.credentials import Credentials
 
-from .support import credit
-from .test_tls import command
+from .support import command, credit
 
 pytestmark = pytest.mark.endure
 

@@ -18,24 +18,9 @@ from fencepost.transport.tls.contexts import Files
 from ..cli.running import run
 from ..transport.certificates import Pki, client_hello
 from ..waiting import eventually_async
-from .support import LEDGER, Load, audit, credit, endless, endpoints
+from .support import LEDGER, Load, audit, command, credit, endless, endpoints, on_every_node
 
 pytestmark = pytest.mark.endure
-
-
-async def command(cluster, line, code=0):
-    context = str(cluster.folder / "fencepost.toml")
-    result = await asyncio.to_thread(run, *line.split(), "--context", context)
-    assert result.exit_code == code, f"{line}: {result.output}"
-    return result.output
-
-
-async def on_every_node(cluster, holds):
-    async def look():
-        found = await cluster.statuses()
-        return len(found) == len(cluster.nodes) and all(map(holds, found.values()))
-
-    await eventually_async(look, within_s=60, what="the expected status")
 
 
 def connected(status):

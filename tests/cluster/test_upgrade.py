@@ -17,8 +17,7 @@ from fencepost.transport.tls.credentials import NodeCredentials
 from ..house.tree import ROOT
 from ..transport.certificates import Pki
 from ..transport.test_tls import greet
-from .support import FAST, LEDGER, audit, unfinished
-from .test_tls import command
+from .support import FAST, LEDGER, audit, command, unfinished
 
 pytestmark = pytest.mark.endure
 

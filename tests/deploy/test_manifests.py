@@ -84,7 +84,7 @@ def kubernetes(steps):
 
 
 def start(host, number, env, stack):
-    """Returns the command that runs the host's health check."""
+    """Returns the process, and the command that runs the host's health check."""
 
     def rooted(text):
         return re.sub(r"/(etc|var/lib)/fencepost", rf"{Path.cwd()}/{host.name}\g<0>", text)
@@ -98,7 +98,34 @@ def start(host, number, env, stack):
     variables = env | {name: rooted(value) for name, value in host.variables.items()}
     node = stack.enter_context(subprocess.Popen([*WITH_HOSTS, *network, *map(rooted, host.command)], env=variables))
     stack.callback(node.kill)
-    return ["nsenter", "--target", str(node.pid), "--net", *map(rooted, host.health_check or ["true"])]
+    return node, ["nsenter", "--target", str(node.pid), "--net", *map(rooted, host.health_check or ["true"])]
+
+
+def replace_lost_volume(section, hosts, nodes, env, stack):
+    """Runs the blocks for fencepost-1. ``kubectl exec`` enters a namespace, and the rest of kubectl is done here."""
+    prepare, restart, add = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
+    healthy, lost = hosts[:2]
+    root = Path.cwd() / healthy.name
+    (root / "tmp").mkdir()
+    prepare = re.sub(r"/tmp/|/etc/fencepost", rf"{root}\g<0>", prepare)
+    kubectl = f'kubectl() {{ shift 5; nsenter --target {nodes[0].pid} --net --mount "$@"; }}\n'
+    definitions = kubectl + "".join(re.findall(r"^\w+(?:\(\)|=).*\n", prepare, re.MULTILINE))
+
+    def lose_volume(node, host, number):
+        node.kill()
+        node.wait()
+        shutil.rmtree(host.name)
+        Path("hosts").write_text(re.sub(rf"\S+(?= {host.name})", f"10.0.0.{number}", Path("hosts").read_text()))
+        return start(host, number, env, stack)[0]
+
+    empty = lose_volume(nodes[1], lost, 4)
+    tool("bash", "-ec", kubectl + prepare, env=env)
+    keys = " ".join(f"/etc/fencepost/{each}" for each in re.findall(r"--from-file=(\S+)", restart))
+    files = dict(each.split("=") for each in tool("bash", "-ec", f"{definitions}echo {keys}").split())
+    assert files.keys() < lost.files.keys()
+    lose_volume(empty, lost._replace(files=lost.files | files), 5)
+    assert "fencepost-0 fencepost-1b fencepost-2" in tool("bash", "-ec", definitions + add, env=env)
+    return "10.0.0.5"
 
 
 @pytest.mark.parametrize(("title", "read"), [("systemd", systemd), ("Compose", compose), ("Kubernetes", kubernetes)])
@@ -108,6 +135,7 @@ def test_the_setup_forms_a_cluster_that_refuses_strangers(request, tmp_path, mon
     monkeypatch.chdir(tmp_path)
     env = environment() | {"PATH": f"{sys.prefix}/bin:{os.environ['PATH']}"}
     steps = (DEPLOY / "README.md").read_text().split(f"## {title}\n")[1].split("\n## ")[0].replace("\\\n", "")
+    steps, _, lost_volume = steps.partition("### A pod whose volume is lost")
     Path("resources.toml").write_text(LEDGER.replace("ledger.db", str(tmp_path / "ledger.db")))
     tool("bash", "-ec", "\n".join(re.findall(r"^fencepost .*", steps, re.MULTILINE)), env=env)
     hosts = {f"10.0.0.{number}": host for number, host in enumerate(read(steps), 1)}
@@ -123,7 +151,8 @@ def test_the_setup_forms_a_cluster_that_refuses_strangers(request, tmp_path, mon
         return stack.enter_context(httpx.Client(transport=transport, timeout=60))
 
     with ExitStack() as stack:
-        checks = [start(host, number, env, stack) for number, host in enumerate(hosts.values(), 1)]
+        started = [start(host, number, env, stack) for number, host in enumerate(hosts.values(), 1)]
+        nodes, checks = zip(*started, strict=True)
         stranger, admin = client(), client("cluster/tls/admin.crt", "cluster/tls/admin.key")
         for (address, host), check in zip(hosts.items(), checks, strict=True):
             base = f"https://{address}:7201"
@@ -133,6 +162,9 @@ def test_the_setup_forms_a_cluster_that_refuses_strangers(request, tmp_path, mon
             assert stranger.get(f"{base}/v1/cluster").status_code == 401
             assert admin.get(f"{base}/v1/commands").status_code == 200  # Followers must find the leader for this.
             assert list(Path(host.name, "var/lib/fencepost").glob("*/identity"))
+        if title == "Kubernetes":
+            address = replace_lost_volume(lost_volume, list(hosts.values()), nodes, env, stack)
+            eventually(lambda: stranger.get(f"https://{address}:7201/readyz").is_success, within_s=60, what="the pod")
         submit = ("fencepost", "submit", "ledger", "credit", '{"cents": 1}', "--context", "cluster/fencepost.toml")
         assert "succeeded" in tool(*WITH_HOSTS, *submit, env=env)
 

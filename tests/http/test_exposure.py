@@ -7,7 +7,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from fencepost.runtime.authority import describe
 
-from ..cluster.test_tls import command
+from ..cluster.support import command
 from ..own_network import in_own_network
 from .world import CREDIT, JSON, HttpCluster, single_node, submit
 
