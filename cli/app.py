@@ -28,6 +28,7 @@ from ..transport.client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
 
 if TYPE_CHECKING:
+    from ..raft.api.method import Request
     from ..transport.client.api import Client
 
 T = TypeVar("T")
@@ -100,9 +101,9 @@ class Session:
 
         return run_async(with_client)
 
-    def ask_leader(self, method: str, *, timeout_s: float = 10.0, **parameters: Any) -> Any:
-        """Make one idempotent call to the leader, from synchronous code."""
-        return self.run(lambda client: client.call(method, parameters, leader=True), timeout_s=timeout_s)
+    def ask(self, request: Request[T], *, leader: bool = True, timeout_s: float = 10.0) -> T:
+        """Send one request to the leader, or else to any node, from synchronous code."""
+        return self.run(lambda client: client.ask(request, leader=leader), timeout_s=timeout_s)
 
 
 def current_session() -> Session:

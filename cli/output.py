@@ -17,6 +17,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import IO, Any
 
+from msgspec import UNSET, Struct
+
+from ..raft.api.method import Token, to_wire
 from ..raft.core.errors import (
     ChangeRefused,
     ClientError,
@@ -39,21 +42,22 @@ PARTLY_COMMITTED = "partly committed"
 
 @dataclass(frozen=True)
 class Column:
-    """A table column. ``read`` extracts the cell from a JSON row."""
+    """A table column. ``read`` extracts the cell from a row, which is a dict or a reply."""
 
     title: str
-    read: Callable[[Mapping[str, Any]], Any]
+    read: Callable[[Any], Any]
 
     @classmethod
     def of(cls, title: str, key: str = "") -> Column:
         key = key or title.lower().replace(" ", "_")
-        return cls(title, lambda row: row.get(key))
+        return cls(title, lambda row: _field(row, key))
 
     @classmethod
     def fixed(cls, title: str, value: Any) -> Column:
         return cls(title, lambda _: value)
 
 
+Document = Mapping[str, Any] | Struct
 Columns = Sequence[Column | str]
 """A string is a title, or ``title=key`` if the field has another name. Times and tokens are formatted."""
 
@@ -78,13 +82,11 @@ class Renderer:
 
     # -- results ------------------------------------------------------------------------------------
 
-    def show(
-        self, kind: str, body: Mapping[str, Any], columns: Columns, *, rows: str = "", footer: Sequence[str] = ()
-    ) -> None:
+    def show(self, kind: str, body: Document, columns: Columns, *, rows: str = "", footer: Sequence[str] = ()) -> None:
         """Print a document. ``rows`` names its list of table rows; by default it is one row, shown vertically."""
-        found = list(body[rows]) if rows else [body]
+        found = list(getattr(body, rows) if isinstance(body, Struct) else body[rows]) if rows else [body]
         if self.format == "json":
-            self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **body}, indent=2))
+            self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **to_wire(body)}, indent=2))
         elif self.format != "table":
             self._has_header = False
             self.follow(kind.removesuffix("List") if rows else kind, found, columns)
@@ -100,15 +102,15 @@ class Renderer:
             for line in footer:
                 self._out(line)
 
-    def show_text(self, kind: str, body: Mapping[str, Any], lines: Sequence[str]) -> None:
+    def show_text(self, kind: str, body: Document, lines: Sequence[str]) -> None:
         """Print a document, or ``lines`` in place of its table."""
-        self.show(kind, body, () if self.format == "table" else list(body), footer=lines)
+        self.show(kind, body, () if self.format == "table" else list(to_wire(body)), footer=lines)
 
-    def stream(self, kind: str, row: Mapping[str, Any]) -> None:
+    def stream(self, kind: str, row: Document) -> None:
         """Print one JSON line."""
-        self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **row}))
+        self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **to_wire(row)}))
 
-    def follow(self, kind: str, rows: Sequence[Mapping[str, Any]], columns: Columns) -> None:
+    def follow(self, kind: str, rows: Sequence[Document], columns: Columns) -> None:
         """Print further rows of a stream. Both JSON formats get one document per line."""
         resolved = [self._column(column) for column in columns]
         if not self.machine and not self._has_header:
@@ -131,8 +133,8 @@ class Renderer:
             return column
         title, _, key = column.partition("=")
         if key.endswith("_ns"):
-            return Column(title, lambda row: self.time(row.get(key)))
-        return Column(title, lambda row: token_text(row.get(title))) if title == "token" else Column.of(title, key)
+            return Column(title, lambda row: self.time(_field(row, key)))
+        return Column(title, lambda row: token_text(_field(row, title))) if title == "token" else Column.of(title, key)
 
     def line(self, text: str) -> None:
         """Print a line on stdout, unless the format is JSON."""
@@ -144,7 +146,7 @@ class Renderer:
         if self.format == "table" and sys.stdout.isatty():
             self._out("\x1b[H\x1b[2J", end="")
 
-    def _table(self, columns: Sequence[Column], rows: Sequence[Mapping[str, Any]]) -> None:
+    def _table(self, columns: Sequence[Column], rows: Sequence[Document]) -> None:
         cells = [[column.title.upper() for column in columns]]
         cells += [[_text(column.read(row)) for column in columns] for row in rows]
         widths = [max(len(line[at]) for line in cells) for at in range(len(columns))]
@@ -261,6 +263,11 @@ def _about_a_command(error: FencepostError) -> bool:
     return isinstance(error, (ClientError, TransportError)) or type(error) is FencepostError
 
 
+def _field(row: Document, key: str) -> Any:
+    value = getattr(row, key, None) if isinstance(row, Struct) else row.get(key)
+    return None if value is UNSET else to_wire(value)
+
+
 def _text(value: Any) -> str:
     if value is None or value == "":
         return "-"
@@ -292,6 +299,6 @@ def retention_text(window_ns: int, ended_max: int) -> str:
     return " or ".join([*window, *([f"{ended_max:,} finished commands"] if ended_max else [])]) or "unlimited"
 
 
-def token_text(token: Mapping[str, str] | None) -> str:
-    """``{"incarnation": "1", "term": "7"}`` as ``1.7``."""
-    return f"{token['incarnation']}.{token['term']}" if token else ""
+def token_text(token: Token | Mapping[str, str] | None) -> str:
+    """A token, or its JSON, in the form ``1.7``."""
+    return "{incarnation}.{term}".format_map(to_wire(token)) if token else ""

@@ -11,6 +11,9 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from msgspec import UNSET
+
+from ..raft.api.status import GetStatus
 from ..raft.core.errors import FencepostError
 from ..resources.common.settings import did_you_mean
 from ..transport.client.api import Client
@@ -51,13 +54,15 @@ async def warning_if_unknown(
 
 async def _problem(client: Client, resource: str, effect: str, timeout_s: float | None) -> str:
     try:
-        resources = (await client.call("status", {}, leader=True, timeout_s=timeout_s))["resources"]
+        resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
     except FencepostError:
         return ""  # The submission reports an unreachable cluster.
     if resource not in resources:
         return f"the leader has no resource {resource!r}{_hint(resource, list(resources))}"
-    effects = resources[resource].get("effects", [effect])  # Older nodes do not list them.
-    return "" if effect in effects else f"resource {resource!r} has no effect {effect!r}{_hint(effect, effects)}"
+    effects = resources[resource].effects
+    if effects is UNSET or effect in effects:  # Older nodes do not list them.
+        return ""
+    return f"resource {resource!r} has no effect {effect!r}{_hint(effect, effects)}"
 
 
 def _hint(name: str, known: list[str]) -> str:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import click
 
+from ...raft.api.members import Member
+from ...raft.api.resources import GetFences
+from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ..app import Session, subcommand
 from ..output import token_text
+from .cluster_view import STATUS_TIMEOUT_S, is_ready, require_answer, require_leader, statuses
 from .member import SILENT_S, is_responsive, members_of
-from .status import STATUS_TIMEOUT_S, is_ready, leader_resources, leader_text, require_answer, require_leader, statuses
 
 LAG_ENTRIES_MAX = 10_000
 """The lag at which a follower still counts as ready, as in ``/readyz``."""
@@ -43,14 +46,14 @@ def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_s
     "help. Exit code 8 if one does not answer, 3 if none does.",
 )
 def live(session: Session) -> None:
-    answers = session.run(lambda client: client.call_all("status", {}), timeout_s=STATUS_TIMEOUT_S)
+    answers = session.run(lambda client: client.ask_all(GetStatus()), timeout_s=STATUS_TIMEOUT_S)
     require_answer(answers)
     rows = []
     for endpoint, answer in answers.items():
         if isinstance(answer, FencepostError):
             rows.append(_row(endpoint, False, answer.message.removeprefix(f"{endpoint} ")))
         else:
-            rows.append(_row(endpoint, True, f"{answer['node_id']}, {answer['role']} in term {answer['term']}"))
+            rows.append(_row(endpoint, True, f"{answer.node_id}, {answer.role} in term {answer.term}"))
     _show(session, "live", rows, "no answer from", "fencepost status")
 
 
@@ -61,12 +64,14 @@ def live(session: Session) -> None:
     "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
 )
 def ready(session: Session) -> None:
-    body = require_leader(session.run(statuses, timeout_s=STATUS_TIMEOUT_S))
-    rows = [_row("leader", body["leader"]["confirmed"], leader_text(body["leader"]))]
-    for name, resource in sorted(leader_resources(body).items()):
-        required = resource.get("required", True)
-        state = f"{resource['activation']}: {resource['last_error']}".removesuffix(": ")
-        rows.append(_row(f"resource {name}", is_ready(resource), state if required else f"{state} (not required)"))
+    answers = session.run(statuses, timeout_s=STATUS_TIMEOUT_S)
+    leader = require_leader(answers)
+    rows = [_row("leader", leader.confirmed, str(leader))]
+    for name, resource in sorted(leader.resources(answers).items()):
+        state = f"{resource.activation}: {resource.last_error}".removesuffix(": ")
+        rows.append(
+            _row(f"resource {name}", is_ready(resource), state + ("" if resource.required else " (not required)"))
+        )
     _show(session, "ready", rows, "not ready", "fencepost wait --for ready")
 
 
@@ -87,20 +92,20 @@ def ready(session: Session) -> None:
     help="The maximum lag in entries.",
 )
 def lag(session: Session, entries: int) -> None:
-    members = session.run(members_of)["members"]
+    members = session.run(members_of).members
     rows = []
     for member in members:
-        behind = 0 if member["leader"] else member["behind"]
+        behind = 0 if member.leader else member.behind or 0
         ok = is_responsive(member) and behind <= entries
         found = f"{_last_contact(member)}; lacks {behind} entries"
-        rows.append(_row(member["node"], ok, found, behind=behind, part=member["part"]))
+        rows.append(_row(member.node, ok, found, behind=behind, part=member.part))
     _show(session, "lag", rows, "lagging or unresponsive", "fencepost member list")
 
 
-def _last_contact(member: Mapping[str, Any]) -> str:
-    if member["leader"]:
+def _last_contact(member: Member) -> str:
+    if member.leader:
         return "leads"
-    return "never heard from" if member["last_contact_s"] is None else f"heard {member['last_contact_s']:.1f} s ago"
+    return "never heard from" if member.last_contact_s is None else f"heard {member.last_contact_s:.1f} s ago"
 
 
 @subcommand(
@@ -112,14 +117,12 @@ def _last_contact(member: Mapping[str, Any]) -> str:
 @click.argument("node")
 def quorum_critical(session: Session, node: str) -> None:
     body = session.run(members_of)
-    members = {member["node"]: member for member in body["members"]}
+    members = {member.node: member for member in body.members}
     if node not in members:
         raise NotFound(f"{node} is not a member of this cluster", next_step="fencepost member list")
     there = {name for name, member in members.items() if name != node and is_responsive(member)}
     rows = []
-    configuration = body["configuration"]
-    for name in ("voters", "outgoing"):
-        voters = configuration.get(name) or []
+    for name, voters in (("voters", body.configuration.voters), ("outgoing", body.configuration.outgoing)):
         if not voters:
             continue
         left = [voter for voter in voters if voter in there]
@@ -127,7 +130,7 @@ def quorum_critical(session: Session, node: str) -> None:
         enough = node not in voters or len(left) >= needed
         role = "" if node in voters else f"; {node} has no vote there"
         rows.append(_row(name, enough, f"{len(left)} of {len(voters)} without it, {needed} needed{role}", left=left))
-    if members[node]["leader"]:
+    if members[node].leader:
         rows.append(
             _row("leader", True, f"{node} leads: fencepost cluster transfer-leader first avoids an election timeout")
         )
@@ -144,18 +147,17 @@ def quorum_critical(session: Session, node: str) -> None:
     "higher one refuses this leader. Exit code 8 if one differs or cannot be read.",
 )
 def fences(session: Session) -> None:
-    answer = session.ask_leader("resource.fences")
     rows = []
-    for name, fence in answer["resources"].items():
-        wanted, token = fence["leader_token"], fence["token"]
-        if fence["error"]:
-            found = fence["error"]
+    for name, fence in session.ask(GetFences()).resources.items():
+        wanted, token = fence.leader_token, fence.token
+        if fence.error:
+            found = fence.error
         elif token is None:
             found = "never claimed"
         elif wanted is None or token == wanted:
-            found = f"{token_text(token)}, held by {fence['holder']}"
+            found = f"{token_text(token)}, held by {fence.holder}"
         else:
             found = f"is {token_text(token)}, but the leader's token is {token_text(wanted)}"
-        ok = not fence["error"] and token is not None and token == wanted
-        rows.append(_row(name, ok, found, guarantee=fence["guarantee"], token=token, leader_token=wanted))
+        ok = not fence.error and token is not None and token == wanted
+        rows.append(_row(name, ok, found, guarantee=fence.guarantee, token=token, leader_token=wanted))
     _show(session, "fences", rows, "not the leader's fence", "fencepost resource fences")

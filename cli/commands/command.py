@@ -8,7 +8,10 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 import click
+from msgspec import structs
 
+from ...raft.api.commands import CommandSummary, GetCommand, ListCommands, Transition
+from ...raft.api.method import to_wire
 from ...raft.core.errors import CheckFailed, CommandFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.values import suggested
@@ -40,7 +43,7 @@ _SHOW_COLUMNS = (
     "waits for=waiting_reason",
     "payload",
 )
-_ATTEMPT = Column("attempt", lambda row: row.get("attempt") or None)
+_ATTEMPT = Column("attempt", lambda row: row.attempt or None)
 _HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
 
 
@@ -60,23 +63,20 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
 
 
 async def find_commands(
-    client: Client, states: Collection[str], *, limit: int | None, after_index: int | None, **fields: str | None
-) -> tuple[list[dict[str, Any]], int | None]:
-    """The matching commands in log order, and the index to continue after if ``limit`` ended the search."""
-    wanted = {key: value for key, value in fields.items() if value or (key == "lane" and value is not None)}
-    filters = {**wanted, **({"state": min(states)} if len(states) == 1 else {"states": list(states)})}
-    found: list[dict[str, Any]] = []
+    client: Client, states: Collection[str], *, limit: int | None, after_index: int | None, **fields: Any
+) -> tuple[list[CommandSummary], int | None]:
+    """The matching commands, and the index to continue after if ``limit`` ended the search."""
+    wanted = tuple(map(OperationState, states))
+    given = {key: value for key, value in fields.items() if value is not None}
+    # Older nodes know only "state".
+    query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
+    found: list[CommandSummary] = []
     following: int | None = after_index or 0
     while following is not None and len(found) != limit:
         size = PAGE if limit is None else min(PAGE, limit - len(found))
-        page = await client.call("command.list", {**filters, "limit": size, "after_index": following}, leader=True)
-        # Older nodes ignore "states" and "effect".
-        found += [
-            row
-            for row in page["commands"]
-            if (not states or row["state"] in states) and all((row[key] or "") == wanted[key] for key in wanted)
-        ]
-        following = page["next_after"] or None  # A short or empty page need not be the last.
+        page = await client.ask(structs.replace(query, limit=size, after_index=following))
+        found += filter(query.matches, page.commands)
+        following = page.next_after or None  # A short or empty page need not be the last.
     return found, following
 
 
@@ -106,18 +106,16 @@ def list_commands(session: Session, state: str | None, **filters: Any) -> None:
 @click.argument("operation_id", metavar="ID")
 @click.option("--history", is_flag=True, help="Show each state change.")
 def show(session: Session, operation_id: str, history: bool) -> None:
-    found = session.ask_leader("command.get", id=operation_id)
-    rows = found.get("history") or []
-    if not history:
-        found.pop("history", None)
+    found = session.ask(GetCommand(operation_id))
     render = session.render
     if history and render.format == "tsv":
-        render.show("CommandHistory", {"items": rows}, _HISTORY_COLUMNS, rows="items")
+        render.show("CommandHistory", {"items": found.history}, _HISTORY_COLUMNS, rows="items")
         return
-    render.show("Command", found, _SHOW_COLUMNS)
+    body = {key: value for key, value in to_wire(found).items() if history or key != "history"}
+    render.show("Command", body, _SHOW_COLUMNS)
     if history and render.format == "table":
         render.line("")
-        render.show("CommandHistory", {"items": rows}, _HISTORY_COLUMNS, rows="items")
+        render.show("CommandHistory", {"items": found.history}, _HISTORY_COLUMNS, rows="items")
 
 
 @subcommand(
@@ -129,18 +127,16 @@ def show(session: Session, operation_id: str, history: bool) -> None:
 @click.argument("operation_id", metavar="ID")
 async def watch(session: Session, operation_id: str) -> None:
     render = session.render
-    seen: list[Any] = []
+    seen: list[Transition] = []
     last = "unknown"
     limit_ns = session.settings.timeout_ns
     try:
         async with asyncio.timeout(None if limit_ns is None else limit_ns / 1e9), session.client() as client:
             while not render.closed:
-                found = await client.call("command.get", {"id": operation_id}, leader=True)
-                rows = found.get("history") or []
+                found = await client.ask(GetCommand(operation_id))
                 # A long history is trimmed, so positions do not identify rows.
-                render.follow("CommandStep", [row for row in rows if row not in seen], _HISTORY_COLUMNS)
-                seen = rows
-                last = str(found["state"])
+                render.follow("CommandStep", [row for row in found.history if row not in seen], _HISTORY_COLUMNS)
+                seen, last = found.history, found.state
                 if last in TERMINAL:
                     break
                 await asyncio.sleep(POLL_S)
@@ -151,6 +147,6 @@ async def watch(session: Session, operation_id: str) -> None:
         ) from None
     if last in TERMINAL and last != OperationState.SUCCEEDED:
         raise CommandFailed(
-            f"command {operation_id} was committed and is {last}: {found.get('error') or 'no reason given'}",
+            f"command {operation_id} was committed and is {last}: {found.error or 'no reason given'}",
             next_step=suggested("command show", operation_id, "--history"),
         )

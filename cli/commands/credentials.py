@@ -9,6 +9,8 @@ from pathlib import Path
 
 import click
 
+from ...raft.api.credentials import CreateToken, ListTokens, RevokeCertificate, RevokeToken
+from ...raft.api.method import to_wire
 from ...raft.core.errors import CommandInvalid
 from ...raft.principal import make_token, parse_roles, parse_serial, token_hash
 from ..app import Session, subcommand
@@ -38,9 +40,9 @@ _SERIAL = r"(?i)(0x|serial=)[0-9a-f:]+|[0-9a-f:]{12,}"
 )
 def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
     token = make_token(name, secrets.token_bytes(32))
-    body = ask_upgraded_leader(session, "token.create", name=name, sha256=token_hash(token), roles=parse_roles(roles))
+    body = ask_upgraded_leader(session, CreateToken(name, token_hash(token), parse_roles(roles)))
     if session.render.machine:
-        session.render.show_text("Token", {**body, "token": token}, ())
+        session.render.show_text("Token", {**to_wire(body), "token": token}, ())
     else:
         session.render.line(token)
 
@@ -52,9 +54,9 @@ def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
     help="List the valid tokens, and the serial numbers of revoked certificates.",
 )
 def list_tokens(session: Session) -> None:
-    body = ask_upgraded_leader(session, "token.list")
-    columns = ("name", Column("roles", lambda row: " ".join(row["roles"])), "created=created_ns", "by=created_by")
-    footer = [f"revoked certificate {each['serial']}" for each in body["revoked_certificates"]]
+    body = ask_upgraded_leader(session, ListTokens())
+    columns = ("name", Column("roles", lambda row: " ".join(row.roles)), "created=created_ns", "by=created_by")
+    footer = [f"revoked certificate {each.serial}" for each in body.revoked_certificates]
     session.render.show("TokenList", body, columns, rows="tokens", footer=footer)
 
 
@@ -65,7 +67,7 @@ def list_tokens(session: Session) -> None:
 )
 @click.argument("name")
 def revoke(session: Session, name: str) -> None:
-    body = ask_upgraded_leader(session, "token.revoke", name=name)
+    body = ask_upgraded_leader(session, RevokeToken(name))
     session.render.show_text("TokenRevocation", body, [f"revoked token {name}"])
 
 
@@ -96,5 +98,5 @@ def revoke_certificate(session: Session, certificate: str, folder: Path | None) 
             "no such certificate file; give a name, a file or a serial number, and begin a short number with 0x",
             next_step="fencepost cert show",
         )
-    body = ask_upgraded_leader(session, "cert.revoke", serial=serial)
+    body = ask_upgraded_leader(session, RevokeCertificate(serial))
     session.render.show_text("CertificateRevocation", body, [f"revoked certificate {serial}"])

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
+from ...raft.api.cluster import Activation, Election, Events, GetEvents, NodeEvent
+from ...raft.api.method import to_wire
 from ...raft.core.errors import FencepostError
 from ..app import Session, subcommand
 from ..output import token_text
+from .cluster_view import STATUS_TIMEOUT_S, reached, require_answer
 from .parameters import interval_option
-from .status import STATUS_TIMEOUT_S, require_answer, stages_text
+from .status_notes import stages_text
 
 Row = dict[str, Any]
 _COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detail")
@@ -31,7 +34,7 @@ _COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detai
 async def events(session: Session, follow: bool, last: int, interval: int) -> None:
     render = session.render
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
-        answers = await client.call_all("events", {}, discover=True)
+        answers = await client.ask_all(GetEvents(), discover=True)
         found = merged(answers)
         require_answer(answers)
         rows = list(found.values())[-last:] if last else []
@@ -45,67 +48,50 @@ async def events(session: Session, follow: bool, last: int, interval: int) -> No
         render.follow("ClusterEvent", rows, _COLUMNS)
         while not render.closed:
             await asyncio.sleep(interval / 1e9)
-            found = merged(await client.call_all("events", {}, discover=True))
+            found = merged(await client.ask_all(GetEvents(), discover=True))
             render.follow("ClusterEvent", [row for key, row in found.items() if key not in seen], _COLUMNS)
             seen |= set(found)
 
 
-def merged(answers: Mapping[str, Any]) -> dict[tuple[Any, ...], Row]:
+def merged(answers: Mapping[str, Events | FencepostError]) -> dict[tuple[Any, ...], Row]:
     """The events of all nodes in time order, keyed so that --follow can recognise new ones.
 
     Events from the log appear once. Of an election that was recorded again with more stages, the newest record wins.
     """
-    bodies = [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
-    elections: dict[tuple[str, str], Mapping[str, Any]] = {}
-    for election in _each(bodies, "elections"):
-        token = (election["token"]["incarnation"], election["token"]["term"])
-        if token not in elections or elections[token]["index"] < election["index"]:
-            elections[token] = election
-    rows: dict[tuple[Any, ...], Row] = {
-        ("elected", *token, len(each["stages"])): _from_log("elected", stages_text(each), each, "node", "stages")
-        for token, each in elections.items()
-    }
-    rows |= {("activated", each["index"]): _activated(each) for each in _each(bodies, "activations")}
+    replies = reached(answers)
+    recorded = sorted((each for reply in replies for each in reply.elections), key=lambda each: each.index)
+    rows: dict[tuple[Any, ...], Row] = {}
+    for token, election in {token_text(each.token): each for each in recorded}.items():
+        row = _from_log("elected", stages_text(election), election, node=election.node, stages=election.stages)
+        rows["elected", token, len(election.stages)] = row
+    rows |= {("activated", each.index): _activated(each) for reply in replies for each in reply.activations}
     # Event numbers restart with the node, so the time is part of the key.
-    rows |= {
-        (each["node"], each["time_ns"], each["number"]): _local_event(dict(each)) for each in _each(bodies, "happened")
-    }
+    rows |= {(each.node, each.time_ns, each.number): _local_event(each) for reply in replies for each in reply.happened}
     return dict(sorted(rows.items(), key=lambda item: (item[1]["time_ns"], item[1]["index"] or 0)))
 
 
-def _each(bodies: Iterable[Mapping[str, Any]], name: str) -> Iterable[Mapping[str, Any]]:
-    return (each for body in bodies for each in body.get(name) or ())
-
-
-def _row(event: str, detail: str, **more: Any) -> Row:
+def _row(event: str, detail: str, /, **more: Any) -> Row:
     empty = {"time_ns": 0, "event": event, "node": None, "term": None, "index": None, "resource": None}
     return {**empty, "detail": detail, **more}
 
 
-def _from_log(event: str, detail: str, record: Mapping[str, Any], *fields: str) -> Row:
-    copied = {name: record[name] for name in ("time_ns", "index", *fields)}
-    return _row(event, detail, term=int(record["token"]["term"]), **copied)
+def _from_log(event: str, detail: str, record: Election | Activation, **more: Any) -> Row:
+    return _row(event, detail, time_ns=record.time_ns, term=int(record.token.term), index=record.index, **more)
 
 
-def _activated(activation: Mapping[str, Any]) -> Row:
-    taken = [(activation["returned"], "taken over"), (activation["in_doubt"], "in doubt")]
-    detail = [f"token {token_text(activation['token'])}", *(f"{count} {what}" for count, what in taken if count)]
-    row = _from_log("activated", ", ".join(detail), activation, "resource", "returned", "in_doubt")
-    return {**row, "node": activation["holder"].partition("/")[0]}
+def _activated(each: Activation) -> Row:
+    taken = [(each.returned, "taken over"), (each.in_doubt, "in doubt")]
+    detail = ", ".join([f"token {token_text(each.token)}", *(f"{count} {what}" for count, what in taken if count)])
+    row = _from_log("activated", detail, each, node=each.holder.partition("/")[0], resource=each.resource)
+    return row | {"returned": each.returned, "in_doubt": each.in_doubt}
 
 
-def _local_event(happened: Row) -> Row:
-    """The row for a node's local event."""
-    happened.pop("number")
-    event = happened["event"]
-    if event == "members":
-        named = ((happened[name], name) for name in ("voters", "outgoing", "learners"))
-        detail = "; ".join(f"{what} {' '.join(nodes)}" for nodes, what in named if nodes)
-    elif event == "stale-refused":
-        detail = (
-            f"its token was refused {happened['times']} times" if happened["times"] > 1 else "its token was refused"
-        )
+def _local_event(event: NodeEvent) -> Row:
+    if event.event == "members":
+        named = {"voters": event.voters, "outgoing": event.outgoing, "learners": event.learners}
+        detail = "; ".join(f"{what} {' '.join(nodes)}" for what, nodes in named.items() if nodes)
+    elif event.event == "stale-refused":
+        detail = "its token was refused" + ("" if event.times == 1 else f" {event.times} times")
     else:
-        parts = (happened.get(name) for name in ("leader", "target", "reason"))
-        detail = ": ".join(part for part in parts if part)
-    return {**_row(event, detail), **happened}
+        detail = ": ".join(filter(None, (event.leader, event.target, event.reason)))
+    return _row(event.event, detail, **{key: value for key, value in to_wire(event).items() if key != "number"})

@@ -6,6 +6,8 @@ import time
 
 import click
 
+from ...raft.api.cluster import Leader, StepDown, TransferLeader
+from ...raft.api.status import GetStatus
 from ..app import Session, subcommand
 from ..output import Column
 from .member import change
@@ -29,7 +31,7 @@ _COLUMNS = (
 )
 @click.argument("node", required=False, default="")
 def transfer_leader(session: Session, node: str) -> None:
-    _hand_over(session, "cluster.transfer_leader", target=node)
+    _hand_over(session, TransferLeader(node))
 
 
 @subcommand(
@@ -39,24 +41,24 @@ def transfer_leader(session: Session, node: str) -> None:
     "timeout. Prefer `transfer-leader`.",
 )
 def step_down(session: Session) -> None:
-    _hand_over(session, "cluster.step_down")
+    _hand_over(session, StepDown())
 
 
-def _hand_over(session: Session, method: str, **parameters: str) -> None:
+def _hand_over(session: Session, request: TransferLeader | StepDown) -> None:
     deadline = session.deadline(HANDOVER_TIMEOUT_S)
-    before = session.ask_leader("status", timeout_s=HANDOVER_TIMEOUT_S)
-    previous, started = before["node_id"], time.monotonic()
-    if parameters.get("target") == previous:
-        done = {"leader": previous, "term": before["term"]}
+    before = session.ask(GetStatus(), timeout_s=HANDOVER_TIMEOUT_S)
+    previous, started = before.node_id, time.monotonic()
+    if isinstance(request, TransferLeader) and request.target == previous:
+        done = Leader(previous, before.term)
     else:
-        done = change(session, method, deadline, **parameters)
+        done = change(session, request, deadline)
     body = {
-        "leader": done["leader"],
-        "term": done["term"],
+        "leader": done.leader,
+        "term": done.term,
         "previous_leader": previous,
-        "drained": done.get("drained"),
+        "drained": done.drained,
         "seconds": time.monotonic() - started,
     }
     session.render.show("LeadershipChange", body, _COLUMNS)
-    if body["drained"] is False:
+    if done.drained is False:
         session.render.warning("effects were still running; the new leader reconciles them")

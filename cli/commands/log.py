@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from ...raft.api.log import GetEntries
 from ...raft.core.entry import Entry
 from ...raft.core.errors import NotFound
 from ...storage.checking import check_directory
@@ -109,26 +110,25 @@ async def tail(session: Session, data_dir: Path | None, number: int, follow: boo
 
 async def _tail_node(session: Session, number: int) -> Batches:
     async with session.client(timeout_s=10.0) as client:
-        body = await client.call("log.entries", {"last": number, "limit": number})
-        rows = _rows(body["entries"])
-        while body["entries"] and len(rows) < number:  # Pages are limited in size.
-            body = await client.call("log.entries", {"after_index": rows[-1]["index"], "limit": number - len(rows)})
-            rows += _rows(body["entries"])
-        yield rows
-        after = rows[-1]["index"] if rows else body["commit_index"]
+        body = await client.ask(GetEntries(last=number, limit=number), leader=False)
+        entries = list(body.entries)
+        while body.entries and len(entries) < number:  # Pages are limited in size.
+            body = await client.ask(GetEntries(entries[-1].index, limit=number - len(entries)), leader=False)
+            entries += body.entries
+        yield _rows(entries)
+        after = entries[-1].index if entries else body.commit_index
         while True:
-            body = await client.call("log.entries", {"after_index": after})
-            rows = _rows(body["entries"])
-            yield rows
-            if rows:
-                after = rows[-1]["index"]
+            entries = (await client.ask(GetEntries(after), leader=False)).entries
+            yield _rows(entries)
+            if entries:
+                after = entries[-1].index
             else:
                 await asyncio.sleep(POLL_S)
 
 
-def _rows(entries: Sequence[Sequence[Any]]) -> list[dict[str, Any]]:
+def _rows(entries: Sequence[Entry]) -> list[dict[str, Any]]:
     """Rows for entries from a node, which returns only committed ones."""
-    return [{**entry_json(Entry(*entry)), "committed": True} for entry in entries]
+    return [{**entry_json(entry), "committed": True} for entry in entries]
 
 
 async def _tail_directory(path: Path, number: int) -> Batches:
@@ -170,8 +170,8 @@ def _stamp(path: Path) -> object:
 @data_dir_option
 def get(session: Session, index: int, data_dir: Path | None) -> None:
     if data_dir is None:
-        body = session.run(lambda client: client.call("log.entries", {"after_index": index - 1, "limit": 1}))
-        rows, first, end = _rows(body["entries"]), body["first_index"], f"committed up to {body['commit_index']}"
+        body = session.ask(GetEntries(index - 1, limit=1), leader=False)
+        rows, first, end = _rows(body.entries), body.first_index, f"committed up to {body.commit_index}"
     else:
         log = read_log(data_dir)
         rows = [_stored_row(log, entry) for entry in log.entries if entry.index == index]

@@ -3,11 +3,23 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import click
 
+from ...raft.api.cluster import TransferLeader
+from ...raft.api.members import (
+    AddMember,
+    ListMembers,
+    Member,
+    MemberChange,
+    MemberList,
+    MemberRequest,
+    Membership,
+    PromoteMember,
+    RemoveMember,
+)
+from ...raft.api.method import Consistency, R, Request, to_wire
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ...resources.common.settings import parse_address, parse_name
 from ...transport.address import is_wildcard
@@ -26,9 +38,9 @@ _CHANGE_COLUMNS = (
     Column("dry run", lambda row: row["dry_run"] or None),
     "index",
     "term",
-    Column("voters", lambda row: " ".join(row["configuration"]["voters"])),
-    Column("learners", lambda row: " ".join(row["configuration"]["learners"])),
-    Column("joint", lambda row: row["configuration"]["joint"] or None),
+    Column("voters", lambda row: " ".join(row["configuration"].voters)),
+    Column("learners", lambda row: " ".join(row["configuration"].learners)),
+    Column("joint", lambda row: row["configuration"].joint or None),
 )
 
 
@@ -44,70 +56,68 @@ _CHANGE_COLUMNS = (
 )
 @click.option("--stale", is_flag=True, help="Accept any node's view, however old. Works without a leader.")
 def list_members(session: Session, stale: bool) -> None:
-    body = session.run(
-        lambda client: client.call("member.list", {"consistency": "stale"}) if stale else members_of(client)
-    )
+    body = session.ask(ListMembers(consistency=Consistency.STALE), leader=False) if stale else session.run(members_of)
     footer = _state_of(body)
     if stale:
-        age = body["read"]["age_s"]
+        age = body.read.age_s if body.read else None
         footer.append("not confirmed; " + ("of unknown age" if age is None else f"at most {age:.1f} s old"))
     columns: Columns = [
         "node",
         "part",
-        Column("leader", lambda row: row["leader"] or None),
+        Column("leader", lambda row: row.leader or None),
         "address",
         "connected",
         "match=match_index",
         "behind",
         Column("last heard", _last_heard),
     ]
-    session.render.show("MemberList", {"items": body.pop("members"), **body}, columns, rows="items", footer=footer)
+    document = {"items": body.members} | {key: value for key, value in to_wire(body).items() if key != "members"}
+    session.render.show("MemberList", document, columns, rows="items", footer=footer)
 
 
-async def members_of(client: Client) -> dict[str, Any]:
-    """The body of ``member.list`` as the leader has it, confirmed by a quorum."""
+async def members_of(client: Client) -> MemberList:
+    """The members as the leader has them, confirmed by a quorum."""
     try:
-        return dict(await client.call("member.list", {}, leader=True))
+        return await client.ask(ListMembers())
     except FencepostError as error:
         if not error.next_step or error.next_step == "fencepost status":
             error.next_step = "fencepost member list --stale  shows the view of any running node"
         raise
 
 
-def _last_heard(row: Mapping[str, Any]) -> str | None:
-    if row["behind"] is None:
+def _last_heard(row: Member) -> str | None:
+    if row.behind is None:
         return None  # This is the leader, or the answer came from a follower.
-    return "never" if row["last_contact_s"] is None else f"{row['last_contact_s']:.1f} s ago"
+    return "never" if row.last_contact_s is None else f"{row.last_contact_s:.1f} s ago"
 
 
-def _state_of(body: Mapping[str, Any]) -> list[str]:
-    configuration = body["configuration"]
+def _state_of(body: MemberList) -> list[str]:
+    configuration = body.configuration
     # Only the leader knows who answers, and only it has the others' progress.
-    from_leader = any(row["behind"] is not None for row in body["members"])
-    silent = [row["node"] for row in body["members"] if not is_responsive(row)]
+    from_leader = any(row.behind is not None for row in body.members)
+    silent = [row.node for row in body.members if not is_responsive(row)]
     lines = [_tolerance_text(configuration, silent) if from_leader else _quorum_text(configuration)]
-    if configuration["joint"]:
+    if configuration.joint:
         lines.append(
-            f"a change is in progress: from {' '.join(configuration['outgoing'])} "
-            f"to {' '.join(configuration['voters'])}"
+            f"a change is in progress: from {' '.join(configuration.outgoing)} to {' '.join(configuration.voters)}"
         )
-    elif not body["committed"]:
-        lines.append(f"a change is in progress, at index {body['configuration_index']}")
-    if configuration["retired"]:
-        lines.append(f"removed permanently: {' '.join(configuration['retired'])}")
+    elif not body.committed:
+        lines.append(f"a change is in progress, at index {body.configuration_index}")
+    if configuration.retired:
+        lines.append(f"removed permanently: {' '.join(configuration.retired)}")
     return lines
 
 
-def _quorum_text(configuration: Mapping[str, Any]) -> str:
-    voters, quorum = len(configuration["voters"]), configuration["quorum"]
+def _quorum_text(configuration: Membership) -> str:
+    voters, quorum = len(configuration.voters), configuration.quorum
     if voters == 1:
         return "1 voter: the cluster stops if it fails"
     return f"{voters} voters, a majority is {quorum}"
 
 
-def _tolerance_text(configuration: Mapping[str, Any], silent: Sequence[str]) -> str:
+def _tolerance_text(configuration: Membership, silent: Sequence[str]) -> str:
     """How many more voters may fail. A joint configuration needs a majority of both sets."""
-    sets = [voters for voters in (configuration["voters"], configuration["outgoing"]) if voters]
+    sets = [voters for voters in (configuration.voters, configuration.outgoing) if voters]
     spare = min(len(set(voters) - set(silent)) - (len(voters) // 2 + 1) for voters in sets)
     gone = [node for node in silent if any(node in voters for voters in sets)]
     text = _quorum_text(configuration)
@@ -115,7 +125,7 @@ def _tolerance_text(configuration: Mapping[str, Any], silent: Sequence[str]) -> 
         text += f"; {', '.join(gone)} {'does' if len(gone) == 1 else 'do'} not answer"
     if spare < 0:
         return f"{text}: the majority is lost"
-    return f"{text}: {spare or 'none'} may be lost" if len(configuration["voters"]) > 1 else text
+    return f"{text}: {spare or 'none'} may be lost" if len(configuration.voters) > 1 else text
 
 
 # -- add and promote --------------------------------------------------------------------------------
@@ -135,13 +145,11 @@ def _tolerance_text(configuration: Mapping[str, Any], silent: Sequence[str]) -> 
 def add(session: Session, node: str, address: str, learner: bool, dry_run: bool) -> None:
     check_new_node(node, address)
     deadline = session.deadline(CHANGE_TIMEOUT_S)
-    done = change(
-        session, "member.add", deadline, node=node, address=address, learner=learner or not dry_run, dry_run=dry_run
-    )
+    done = change(session, AddMember(node, address, learner or not dry_run, dry_run=dry_run), deadline)
     if not learner and not dry_run:
-        session.render.notice(f"{node} is a learner, at index {done['index']}; a voter once it has caught up")
+        session.render.notice(f"{node} is a learner, at index {done.index}; a voter once it has caught up")
         try:
-            done = change(session, "member.promote", deadline, node=node)
+            done = change(session, PromoteMember(node), deadline)
         except NotCaughtUp as error:
             raise NotPromoted(
                 f"{node} is a learner and not yet a voter: {error.message}",
@@ -173,7 +181,7 @@ def check_new_node(node: str, address: str) -> None:
 @click.argument("node")
 @dry_run_option
 def promote(session: Session, node: str, dry_run: bool) -> None:
-    done = change(session, "member.promote", session.deadline(CHANGE_TIMEOUT_S), node=node, dry_run=dry_run)
+    done = change(session, PromoteMember(node, dry_run=dry_run), session.deadline(CHANGE_TIMEOUT_S))
     show_change("promote", node, "voter", done)
 
 
@@ -191,9 +199,9 @@ def promote(session: Session, node: str, dry_run: bool) -> None:
 @yes_option
 def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     deadline = session.deadline(CHANGE_TIMEOUT_S)
-    members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S)["members"]
-    plan = change(session, "member.remove", deadline, node=node, dry_run=True)
-    warnings = consequences(members, plan["configuration"], node)
+    members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S).members
+    plan = change(session, RemoveMember(node, dry_run=True), deadline)
+    warnings = consequences(members, plan.configuration, node)
     if dry_run:
         show_change("remove", node, "none", plan, warnings)
         return
@@ -202,26 +210,26 @@ def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     if not yes:
         confirm(f"Remove {node}")
         deadline = session.deadline(CHANGE_TIMEOUT_S)  # Time at the prompt does not count.
-    if any(row["leader"] and row["node"] == node for row in members):
-        moved = change(session, "cluster.transfer_leader", deadline)
-        session.render.notice(f"{moved['leader']} leads now, in term {moved['term']}")
-    done = change(session, "member.remove", deadline, node=node)
+    if any(row.leader and row.node == node for row in members):
+        moved = change(session, TransferLeader(), deadline)
+        session.render.notice(f"{moved.leader} leads now, in term {moved.term}")
+    done = change(session, RemoveMember(node), deadline)
     show_change("remove", node, "none", done)
 
 
-def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any], node: str) -> list[str]:
+def consequences(members: Sequence[Member], after: Membership, node: str) -> list[str]:
     """Warnings about removing ``node``. ``after`` is the resulting configuration."""
-    row = next(row for row in members if row["node"] == node)
+    row = next(row for row in members if row.node == node)
     found = [f"{node} is removed permanently: its id cannot be reused"]
-    if row["leader"]:
+    if row.leader:
         found.append(f"{node} is the leader, and transfers leadership first")
-    if row["part"] == "learner":
+    if row.part == "learner":
         return found
-    silent = [each["node"] for each in members if each["node"] in after["voters"] and not is_responsive(each)]
-    voters, quorum = len(after["voters"]), after["quorum"]
+    silent = [each.node for each in members if each.node in after.voters and not is_responsive(each)]
+    voters, quorum = len(after.voters), after.quorum
     if voters - len(silent) < quorum:
         found.append(
-            f"NOTHING COULD BE COMMITTED: of the voters left, {', '.join(after['voters'])}, a majority of {quorum} is "
+            f"NOTHING COULD BE COMMITTED: of the voters left, {', '.join(after.voters)}, a majority of {quorum} is "
             f"needed, and {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
         )
     elif voters - len(silent) == quorum:
@@ -229,43 +237,39 @@ def consequences(members: Sequence[Mapping[str, Any]], after: Mapping[str, Any],
     return found
 
 
-def is_responsive(row: Mapping[str, Any], within_s: float = SILENT_S) -> bool:
-    """Whether a row of ``member.list`` is the leader, or has answered it recently."""
-    heard = row["last_contact_s"]
-    return bool(row["leader"]) or (bool(row["connected"]) and heard is not None and heard <= within_s)
+def is_responsive(row: Member, within_s: float = SILENT_S) -> bool:
+    """Whether a member is the leader, or has answered it recently."""
+    heard = row.last_contact_s
+    return row.leader or (bool(row.connected) and heard is not None and heard <= within_s)
 
 
 # -- shared -----------------------------------------------------------------------------------------
 
 
-def change(session: Session, method: str, deadline: float, **parameters: Any) -> dict[str, Any]:
-    """Ask the leader for a change. Its time limit is slightly shorter than ours, so that its reason for a timeout
-    reaches us. Raises its error, NoLeader, NoEndpoint or OutcomeUnknown."""
+def change(session: Session, request: Request[R], deadline: float) -> R:
+    """Ask the leader for a change. Raises its error, NoLeader, NoEndpoint or OutcomeUnknown."""
     left_s = max(deadline - time.monotonic(), 0.1)
-    asked = {**parameters, "timeout_s": left_s * 0.9}
     try:
-        return dict(
-            session.run(lambda client: client.call(method, asked, leader=True, timeout_s=left_s, idempotent=False))
-        )
+        return session.run(lambda client: client.ask(request, timeout_s=left_s))
     except OutcomeUnknown as error:
-        if method.startswith("member."):
+        if isinstance(request, MemberRequest):
             error.next_step = "fencepost member list"
         raise
 
 
-def show_change(action: str, node: str, part: str, done: Mapping[str, Any], warnings: Sequence[str] = ()) -> None:
-    configuration = done["configuration"]
+def show_change(action: str, node: str, part: str, done: MemberChange, warnings: Sequence[str] = ()) -> None:
+    configuration = done.configuration
     body = {
         "action": action,
         "node": node,
         "part": part,
-        "dry_run": bool(done.get("dry_run")),
-        "index": done.get("index"),
-        "term": done.get("term"),
+        "dry_run": done.dry_run,
+        "index": done.index or None,
+        "term": done.term or None,
         "configuration": configuration,
         "warnings": list(warnings),
     }
     footer = [_quorum_text(configuration), *warnings]
-    if action == "remove" and not body["dry_run"]:
+    if action == "remove" and not done.dry_run:
         footer.append(f"stop the process of {node}: it is no longer a member")
     current_session().render.show("MemberChange", body, _CHANGE_COLUMNS, footer=footer)

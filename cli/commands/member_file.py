@@ -58,9 +58,9 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
         raise UsageProblem(f"--client: {error}; nothing was written") from error
     example = load(like, environment={})
     listed = session.run(members_of)
-    members, incarnation = listed["members"], int(listed.get("incarnation") or 1)
+    members, incarnation = listed.members, listed.incarnation
     known = {example.node.id: example.node.peer, **example.peers}
-    peers = {row["node"]: dialable(row["address"] or "") or dialable(known.get(row["node"], "")) for row in members}
+    peers = {row.node: dialable(row.address) or dialable(known.get(row.node, "")) for row in members}
     if node in peers:
         raise UsageProblem(f"{node} is a member already; nothing was written", next_step="fencepost member list")
     for taken in (address, clients):

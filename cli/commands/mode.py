@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import click
 
+from ...raft.api.resources import ResourceMode, SetMode
 from ...resources.common.settings import PAUSE, format_duration
 from ..app import Session, subcommand
 from ..output import Column
@@ -30,23 +28,22 @@ from .parameters import SettingType
     help="For enforce: how long there must have been no write without a token.",
 )
 def mode(session: Session, name: str, wanted: str | None, after: int) -> None:
-    answer = session.ask_leader("resource.mode", resource=name, mode=wanted or "", quiet_ns=after)
-    body = {key: value for key, value in answer.items() if key != "read"}
-    guarded = Column("guarded", lambda row: " ".join(row["guarded"]))
+    body = session.ask(SetMode(name, wanted or "", after))
+    guarded = Column("guarded", lambda row: " ".join(row.guarded))
     columns = ("resource", "mode", "unfenced", "would reject", guarded, Column("said", _summary))
     session.render.show("ResourceMode", body, columns)
-    if body["unguarded"]:
-        session.render.warning(f"effects write to {', '.join(body['unguarded'])}, which cannot be monitored")
+    if body.unguarded:
+        session.render.warning(f"effects write to {', '.join(body.unguarded)}, which cannot be monitored")
 
 
-def _summary(row: Mapping[str, Any]) -> str:
+def _summary(row: ResourceMode) -> str:
     """A summary that shows whether the next mode is safe."""
-    if row["mode"] == "off":
+    if row.mode == "off":
         return "writes without a token are not monitored"
-    quiet_ns = row["now_ns"] - (row["last_unfenced_ns"] or row["observed_ns"])
+    quiet_ns = row.now_ns - (row.last_unfenced_ns or row.observed_ns or row.now_ns)
     quiet = format_duration(max(quiet_ns // 1_000_000_000, 0) * 1_000_000_000)
-    if row["last_unfenced_ns"]:
+    if row.last_unfenced_ns:
         found = f"no unfenced write for {quiet}"
     else:
         found = f"no unfenced write since monitoring began {quiet} ago"
-    return found if row["mode"] == "observe" else f"writes without a token are refused; {found}"
+    return found if row.mode == "observe" else f"writes without a token are refused; {found}"

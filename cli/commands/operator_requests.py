@@ -9,11 +9,19 @@ from typing import Any
 import click
 
 from ...raft import values
+from ...raft.api.commands import (
+    CancelCommand,
+    CommandSummary,
+    DiscardCommand,
+    GetCommand,
+    RedriveCommand,
+    ResolveCommand,
+)
 from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ..app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..output import PARTLY_COMMITTED
 from .command import LIST_COLUMNS, filter_options, find_commands
-from .request_batch import RequestBatch, Send
+from .request_batch import MakeRequest, RequestBatch
 
 _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
@@ -58,7 +66,7 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
 @_selection
 @_note
 def cancel(session: Session, note: str, **selection: Any) -> None:
-    _run(session, "cancel", lambda client, each: client.cancel(each, note=note), **selection)
+    _run(session, "cancel", lambda each: CancelCommand(each, note), **selection)
 
 
 @subcommand(
@@ -75,7 +83,7 @@ def cancel(session: Session, note: str, **selection: Any) -> None:
 @_note
 @click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
 def redrive(session: Session, note: str, not_applied: bool, **selection: Any) -> None:
-    _run(session, "redrive", lambda client, each: client.redrive(each, note=note, not_applied=not_applied), **selection)
+    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied), **selection)
 
 
 @subcommand(
@@ -101,13 +109,7 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
     if outcome == "failed" and selection["state"] == "dead":
         raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
     states = ("in-doubt", "dead") if outcome == "done" and selection["operation_id"] else ("in-doubt",)
-    _run(
-        session,
-        "resolve",
-        lambda client, each: client.resolve(each, outcome, note=note, result=text),
-        states,
-        **selection,
-    )
+    _run(session, "resolve", lambda each: ResolveCommand(each, note, finding=outcome, result=text), states, **selection)
 
 
 @subcommand(
@@ -121,13 +123,13 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
 @_selection
 @_note
 def discard(session: Session, note: str, **selection: Any) -> None:
-    _run(session, "discard", lambda client, each: client.discard(each, note=note), **selection)
+    _run(session, "discard", lambda each: DiscardCommand(each, note), **selection)
 
 
 def _run(
     session: Session,
     verb: str,
-    send: Send,
+    request: MakeRequest,
     states: Sequence[str] = (),
     *,
     operation_id: str | None,
@@ -148,12 +150,12 @@ def _run(
         if following is not None:
             session.render.notice(f"more may match: --after-index {following}")
     elif dry_run:
-        rows = [session.ask_leader("command.get", id=operation_id)]
-        retried = verb == "resolve" and rows[0].get("may_have_been_applied") and rows[0]["state"] in _STATES["cancel"]
-        if rows[0]["state"] not in states and not retried:
-            raise WrongState(f"cannot {verb} command {operation_id!r}: it is {rows[0]['state']}")
+        rows = [found := session.ask(GetCommand(operation_id))]
+        retried = verb == "resolve" and found.may_have_been_applied and found.state in _STATES["cancel"]
+        if found.state not in states and not retried:
+            raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}")
     else:
-        _send_one(session, send, operation_id)
+        _send_one(session, request, operation_id)
         return
     if dry_run:
         body = {"action": verb, "dry_run": True, "matched": len(rows), "items": rows}
@@ -162,11 +164,11 @@ def _run(
         return
     if rows and not yes:
         confirm(f"{verb.capitalize()} {_describe(rows)}")
-    _send_many(session, verb, RequestBatch(verb, rows, send))
+    _send_many(session, verb, RequestBatch(verb, rows, request))
 
 
-def _describe(rows: Sequence[dict[str, Any]]) -> str:
-    counts = Counter(f"{row['state']} on {row['resource']}" for row in rows)
+def _describe(rows: Sequence[CommandSummary]) -> str:
+    counts = Counter(f"{row.state} on {row.resource}" for row in rows)
     return f"{len(rows):,} command{'' if len(rows) == 1 else 's'}" + (f" ({_tally(counts)})" if rows else "")
 
 
@@ -174,15 +176,15 @@ def _tally(counts: Counter[str]) -> str:
     return ", ".join(f"{count:,} {what}" for what, count in counts.most_common())
 
 
-def _send_one(session: Session, send: Send, operation_id: str) -> None:
+def _send_one(session: Session, request: MakeRequest, operation_id: str) -> None:
     show = values.suggested("command show", operation_id, "--history")
     try:
-        body = session.run(lambda client: send(client, operation_id))
+        body = session.ask(request(operation_id))
     except OutcomeUnknown as error:
         error.next_step = show
         raise
     session.render.show("CommandDecision", body, _COLUMNS)
-    if not body["definite"]:
+    if not body.definite:
         session.render.warning(f"an attempt is running or may have been applied; {show}")
 
 

@@ -3,38 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
+from ...raft.api.commands import CommandRequest, CommandSummary
+from ...raft.api.method import to_wire
 from ...raft.core.errors import FencepostError, NotFound, Outcome, WrongState
 from ...transport.client.api import Client
 
 CONCURRENT_LANES = 16
+_SKIPPED = {"did": "skipped", "definite": True, "error": None}
 
-Row = dict[str, Any]
-Send = Callable[["Client", str], Awaitable[Row]]
+MakeRequest = Callable[[str], CommandRequest]
+"""Makes the request for an operation id."""
 
 
 class RequestBatch:
-    """``rows`` are from ``command.list``, in log order. ``answers`` is accurate whenever the run stops."""
+    """``rows`` are in log order. ``answers`` is accurate whenever the run stops."""
 
-    def __init__(self, verb: str, rows: Sequence[Row], send: Send) -> None:
-        self.answers: dict[str, Row] = {
-            row["id"]: {key: row[key] for key in ("id", "state", "attempt")}
-            | {"did": "skipped", "definite": True, "error": None}
-            for row in rows
+    def __init__(self, verb: str, rows: Sequence[CommandSummary], request: MakeRequest) -> None:
+        self.answers: dict[str, dict[str, Any]] = {
+            row.id: {"id": row.id, "state": row.state, "attempt": row.attempt, **_SKIPPED} for row in rows
         }
         self.errors: list[FencepostError] = []
         """Those that stopped the batch come first."""
         if verb == "cancel":
             # Last first: cancelling the head of a lane would let the next command execute.
-            rows = sorted(rows, key=lambda row: row.get("place") or row["index"], reverse=True)
+            rows = sorted(rows, key=lambda row: row.place or row.index, reverse=True)
         lanes: dict[object, list[str]] = {}
         for row in rows:
-            lanes.setdefault((row["resource"], row["lane"]) if row["lane"] else row["id"], []).append(row["id"])
+            lanes.setdefault((row.resource, row.lane) if row.lane else row.id, []).append(row.id)
         self._lanes = iter(lanes.values())
         self._verb = verb
-        self._send = send
+        self._make_request = request
         self._stopped = False
 
     async def run(self, client: Client) -> None:
@@ -54,9 +55,9 @@ class RequestBatch:
         answer = self.answers[operation_id]
         answer.update(did="unknown", definite=False, state=None)
         try:
-            answer.update(await self._send(client, operation_id))
+            answer.update(to_wire(await client.ask(self._make_request(operation_id))))
         except FencepostError as error:
-            answer["error"] = error.message
+            answer.update(error=error.message)
             if error.outcome is not Outcome.UNKNOWN:
                 answer.update(did="refused", definite=True)
             if isinstance(error, WrongState | NotFound):

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
+from ...raft.api.method import to_wire
+from ...raft.api.resources import ClaimResource, GetFences, ReleaseResource
+from ...raft.api.status import GetStatus
 from ..app import Session, confirm, dry_run_option, subcommand, yes_option
 from .status_notes import guarantee_warnings
 
@@ -21,8 +22,7 @@ _COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation
     help="Read the fence stored in each resource: token (incarnation.term), holder and activation state.",
 )
 def fences(session: Session) -> None:
-    answer = session.ask_leader("resource.fences")
-    rows: list[dict[str, Any]] = [{"name": name, **each} for name, each in answer["resources"].items()]
+    rows = [{"name": name, **to_wire(each)} for name, each in session.ask(GetFences()).resources.items()]
     session.render.show("ResourceFenceList", {"items": rows}, _COLUMNS, rows="items")
 
 
@@ -48,8 +48,8 @@ _LIST_COLUMNS = (
     "pending, running, dead or in doubt.",
 )
 def list_resources(session: Session) -> None:
-    status = session.ask_leader("status")
-    rows: list[dict[str, Any]] = [{"name": name, **each} for name, each in sorted(status["resources"].items())]
+    status = session.ask(GetStatus())
+    rows = [{"name": name, **to_wire(each)} for name, each in sorted(status.resources.items())]
     session.render.show("ResourceList", {"items": rows}, _LIST_COLUMNS, rows="items")
     for warning in guarantee_warnings(status):
         session.render.warning(warning)
@@ -63,8 +63,7 @@ def list_resources(session: Session) -> None:
 )
 @click.argument("name")
 def claim(session: Session, name: str) -> None:
-    body = session.ask_leader("resource.claim", name=name)
-    session.render.show("ResourceClaim", body, ("resource", "token"))
+    session.render.show("ResourceClaim", session.ask(ClaimResource(name)), ("resource", "token"))
 
 
 @subcommand(
@@ -78,8 +77,8 @@ def claim(session: Session, name: str) -> None:
 @dry_run_option
 @yes_option
 def release(session: Session, name: str, dry_run: bool, yes: bool) -> None:
-    body = session.ask_leader("resource.release", resource=name)
-    owner = body["owner"]
+    body = session.ask(ReleaseResource(name))
+    owner = body.owner
     if owner is None:
         session.render.notice(
             f"nothing to release: no other cluster owns {name}. A cluster that was recreated with the same id "
@@ -93,6 +92,6 @@ def release(session: Session, name: str, dry_run: bool, yes: bool) -> None:
         if not dry_run:
             if not yes:
                 confirm(f"Release {name}", cluster_id=owner)
-            body = session.ask_leader("resource.release", resource=name, owner=owner, timeout_s=RELEASE_TIMEOUT_S)
+            body = session.ask(ReleaseResource(name, owner), timeout_s=RELEASE_TIMEOUT_S)
     columns = ("resource", "owner", "token", "holder", "released")
-    session.render.show("ResourceRelease", {**body, "dry_run": dry_run}, columns)
+    session.render.show("ResourceRelease", {**to_wire(body), "dry_run": dry_run}, columns)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import click
 
+from ...raft.api.method import to_wire
+from ...raft.api.scopes import GetScope, ListScopes, ResignScope, Scope, WatchScope
 from ...raft.core.errors import FencepostError, Outcome, WrongState
 from ...runtime.guards import scripts
 from ...transport.client.api import Client
@@ -25,13 +26,13 @@ _COLUMNS = ("scope", "state", "holder", Column.of("token"), "since=since_ns", "w
 )
 @click.option("--prefix", default="", help="Only scopes that start with this.")
 async def list_scopes(session: Session, prefix: str) -> None:
-    items: list[Any] = []
+    items: list[Scope] = []
     after = ""
     async with session.client(timeout_s=10) as client:
         while True:
-            page = await client.call("scope.list", {"prefix": prefix, "after": after, "limit": PAGE}, leader=True)
-            items += page["scopes"]
-            if not (after := page["next"]):
+            page = await client.ask(ListScopes(prefix, after, PAGE))
+            items += page.scopes
+            if not (after := page.next or ""):
                 break
     session.render.show("ScopeList", {"items": items}, _COLUMNS, rows="items")
 
@@ -43,10 +44,10 @@ async def list_scopes(session: Session, prefix: str) -> None:
 @click.argument("scope")
 def show(session: Session, scope: str) -> None:
     def seconds(title: str, key: str) -> Column:
-        return Column(title, lambda row: None if row[key] is None else f"{round(row[key], 1):g}s")
+        return Column(title, lambda row: None if (value := getattr(row, key)) is None else f"{round(value, 1):g}s")
 
     lease = (seconds("ttl", "ttl_s"), seconds("expires in", "expires_in_s"), "checkpoint bytes=checkpoint_bytes")
-    session.render.show("Scope", session.ask_leader("scope.get", scope=scope), (*_COLUMNS, "queue", *lease))
+    session.render.show("Scope", session.ask(GetScope(scope)), (*_COLUMNS, "queue", *lease))
 
 
 @subcommand(
@@ -57,27 +58,25 @@ def show(session: Session, scope: str) -> None:
 @click.argument("scope")
 async def watch(session: Session, scope: str) -> None:
     async with session.client(timeout_s=10) as client:
-        found = await client.call("scope.get", {"scope": scope}, leader=True)
-        del found["queue"]
+        found: Scope = await client.ask(GetScope(scope))
         while True:
-            session.render.follow("Scope", [found], _COLUMNS)
+            session.render.follow("Scope", [{k: v for k, v in to_wire(found).items() if k != "queue"}], _COLUMNS)
             if session.render.closed:
                 return
-            found = await _next_holder(session, client, scope, found["token"])
+            found = await _next_holder(session, client, scope, found.token)
 
 
-async def _next_holder(session: Session, client: Client, scope: str, token: str | None) -> Any:
-    parameters = {"scope": scope, "token": token, "timeout_s": WATCH_S}
+async def _next_holder(session: Session, client: Client, scope: str, token: str | None) -> Scope:
     while True:
         try:
-            found = await client.call("scope.watch", parameters, leader=True, timeout_s=2 * WATCH_S)
+            found = await client.ask(WatchScope(scope, token or "", timeout_s=WATCH_S), timeout_s=2 * WATCH_S)
         except FencepostError as error:
             if error.outcome is Outcome.REFUSED:
                 raise
             session.render.warning(f"{error.message}; still watching")
             await asyncio.sleep(1)
         else:
-            if found["token"] != token:
+            if found.token != token:
                 return found
 
 
@@ -90,12 +89,12 @@ async def _next_holder(session: Session, client: Client, scope: str, token: str 
 @click.argument("scope")
 @dry_run_option
 def resign(session: Session, scope: str, dry_run: bool) -> None:
-    found = session.ask_leader("scope.get", scope=scope)
-    holder, token = found["holder"], found["token"]
+    found = session.ask(GetScope(scope))
+    holder, token = found.holder, found.token
     if token is None:
         raise WrongState(f"scope {scope!r} has no holder", next_step="fencepost scope list")
     if not dry_run:
-        session.ask_leader("scope.resign", scope=scope, token=token)  # With the token, a retry spares the successor.
+        session.ask(ResignScope(scope, token))  # With the token, a retry spares the successor.
     line = f"{holder} {'would resign' if dry_run else 'is resigning'} from {scope} (token {token})"
     body = {"scope": scope, "holder": holder, "token": token, "dry_run": dry_run}
     session.render.show_text("ScopeResignation", body, [line])

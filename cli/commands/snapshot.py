@@ -35,7 +35,6 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
 @subcommand(
     examples=(
         "fencepost snapshot save monday.snapshot",
-        "fencepost snapshot save - | gzip > monday.snapshot.gz",
         "fencepost snapshot save tuesday.snapshot --data-dir n1",
     ),
     short_help="Save the state of the cluster in a file.",

@@ -1,15 +1,17 @@
-"""What ``status`` reports under its table: blocked lanes, lowered guarantees and clock skew.
-
-Older nodes do not send these fields.
-"""
+"""What ``status`` reports in and under its table: notes on nodes, lanes and sources, and warnings."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from ...raft.api.cluster import Election
+from ...raft.api.method import to_wire
+from ...raft.api.status import BlockedLane, ResourceStatus, SourceStatus, Status
 from ...raft.values import suggested
-from ..output import Renderer
+from ...resources.common.settings import format_duration
+from ..output import Renderer, retention_text
+from .cluster_view import Answers, best_informed, members_in, reached
 
 _REASONS = {
     "in-doubt": "is in doubt",
@@ -20,78 +22,143 @@ _REASONS = {
 }
 _ERROR_LENGTH_MAX = 200
 
+_SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
+    "the endpoints belong to different clusters": lambda each: each.cluster_id,
+    "the nodes are of different incarnations of the cluster, and refuse each other": lambda each: str(each.incarnation),
+    "the nodes' resource and effect definitions differ": lambda each: each.definitions_digest,
+    # Each leader sets its own, so retention would change with the leader.
+    "the nodes' [outbox] retention differs, and the leader's applies": lambda each: retention_text(
+        each.retention_wanted.window_ns, each.retention_wanted.ended_max
+    ),
+    # A leader trusts its lease for its own election timeout, while the others wait for theirs.
+    "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout": lambda each: (
+        f"{format_duration(each.timing.election_timeout_ns)} with heartbeats of "
+        f"{format_duration(each.timing.heartbeat_ns)}"
+    ),
+}
+"""The warning if the nodes differ in a setting, and that setting as text."""
 
-def blocked_lanes(status: Mapping[str, Any]) -> dict[str, Any]:
+
+def node_notes(status: Status) -> Iterator[str]:
+    yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
+    yield from (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())
+    if status.state_digest and (differences := status.state_digest.differences):
+        yield f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED"
+    for peer, link in status.peers.items():
+        if snapshot := link.snapshot:
+            share = snapshot.received_bytes * 100 // max(snapshot.size_bytes, 1)
+            yield f"{peer} is being sent a snapshot of {snapshot.size_bytes:,} bytes: {share}%"
+    if status.transfer_to:
+        yield f"transferring leadership to {status.transfer_to}"
+
+
+def member_lines(status: Status) -> Iterator[str]:
+    if status.joint:
+        yield f"a membership change is in progress: from {' '.join(status.outgoing)} to {' '.join(status.voters)}"
+    if status.learners:
+        yield f"learners, which do not vote: {' '.join(status.learners)}"
+
+
+def stages_text(election: Election) -> str:
+    return ", ".join(f"{each.stage} {each.seconds:.3f} s" for each in election.stages)
+
+
+def _blocked(resources: Mapping[str, ResourceStatus]) -> tuple[int, list[tuple[str, BlockedLane]]]:
     """The number of blocked lanes over all resources of a node, and those that it lists."""
-    found = {name: each.get("blocked_lanes", {}) for name, each in status.get("resources", {}).items()}
-    return {
-        "count": sum(each.get("count", 0) for each in found.values()),
-        "lanes": [{"resource": name, **lane} for name, each in found.items() for lane in each.get("lanes", ())],
-    }
+    found = {name: each.blocked_lanes for name, each in resources.items() if each.blocked_lanes}
+    lanes = [(name, lane) for name, each in found.items() for lane in each.lanes]
+    return sum(each.count for each in found.values()), lanes
 
 
-def blocked_lane_lines(blocked: Mapping[str, Any]) -> Iterator[str]:
-    if blocked["count"]:
-        yield f"blocked lanes: {blocked['count']:,}"
-    for lane in blocked["lanes"]:
-        reason = _REASONS.get(lane["reason"], "is {reason}").format(**lane)
-        error = f": {lane['error'][:_ERROR_LENGTH_MAX]!r}" if lane["error"] else ""
-        yield f"  {lane['resource']} lane {lane['lane']!r}, {lane['waiting']:,} waiting: {lane['id']} {reason}{error}"
+def blocked_lanes(resources: Mapping[str, ResourceStatus]) -> dict[str, Any]:
+    count, lanes = _blocked(resources)
+    return {"count": count, "lanes": [{"resource": name, **to_wire(lane)} for name, lane in lanes]}
+
+
+def blocked_lane_lines(resources: Mapping[str, ResourceStatus]) -> Iterator[str]:
+    count, lanes = _blocked(resources)
+    if count:
+        yield f"blocked lanes: {count:,}"
+    for name, lane in lanes:
+        reason = _REASONS.get(lane.reason, "is {reason}").format_map(to_wire(lane))
+        error = f": {lane.error[:_ERROR_LENGTH_MAX]!r}" if lane.error else ""
+        yield f"  {name} lane {lane.lane!r}, {lane.waiting:,} waiting: {lane.id} {reason}{error}"
         if step := _next_step(lane):
             yield f"    {step}"
-    if (more := blocked["count"] - len(blocked["lanes"])) > 0:
+    if (more := count - len(lanes)) > 0:
         yield f"  and {more:,} more"
 
 
-def _next_step(lane: Mapping[str, Any]) -> str:
-    if lane["reason"] == "in-doubt":
-        return f"check the resource, then resolve it:  {suggested('command show', lane['id'], '--history')}"
-    if lane["reason"] == "dead":
-        return f"discard it, or fix the cause and run:  {suggested('command redrive', lane['id'])}"
-    if lane["reason"] == "unknown-effect":
-        return f"define the effect, or run:  {suggested('command cancel', lane['id'])}"
+def _next_step(lane: BlockedLane) -> str:
+    if lane.reason == "in-doubt":
+        return f"check the resource, then resolve it:  {suggested('command show', lane.id, '--history')}"
+    if lane.reason == "dead":
+        return f"discard it, or fix the cause and run:  {suggested('command redrive', lane.id)}"
+    if lane.reason == "unknown-effect":
+        return f"define the effect, or run:  {suggested('command cancel', lane.id)}"
     return ""
 
 
-def tls_lines(rows: Sequence[Mapping[str, Any]], render: Renderer) -> Iterator[str]:
-    reached = {row["node"]: row["tls"] for row in rows if row["reachable"]}
-    owners = {"expires_s": "{}", "authority_expires_s": "an authority of {}"}
-    expiries = [
-        (tls[key], owner.format(node)) for key, owner in owners.items() for node, tls in reached.items() if key in tls
-    ]
-    if expiries:
+def tls_lines(nodes: Sequence[Status], render: Renderer) -> Iterator[str]:
+    expiries = [(each.tls.expires_s, each.node_id) for each in nodes]
+    expiries += [(each.tls.authority_expires_s, f"an authority of {each.node_id}") for each in nodes]
+    if expiries := [each for each in expiries if each[0]]:
         expires_s, first = min(expiries, key=lambda each: each[0])
-        lax = ", ".join(node for node, tls in reached.items() if tls.get("mode") != "required")
-        plain = sum(tls.get("plain_connections", 0) for tls in reached.values())
+        lax = ", ".join(each.node_id for each in nodes if each.tls.mode != "required")
+        plain = sum(each.tls.plain_connections or 0 for each in nodes)
         mode = f"not required by {lax}; plain connections to nodes with TLS: {plain}" if lax else "required"
         yield f"TLS: {mode}; next certificate expiry: {first}, {render.time(expires_s * 10**9)}"
 
 
-def source_lines(sources: Mapping[str, Any]) -> Iterator[str]:
+def source_lines(sources: Mapping[str, SourceStatus]) -> Iterator[str]:
     for name, each in sources.items():
-        line = f"source {name}: {'no leader reports it' if each['state'] == 'follower' else each['state']}"
-        if each["backlog"] is not None:
-            line += f", backlog {each['backlog']:,}, oldest {_span(each['oldest_s'])}, refused {each['refused']:,}"
-        yield f"{line}: {each['last_error']}".removesuffix(": ")
-        for row in each["refused_rows"]:
-            yield f"  row {row['id']}, lane {row['lane']!r}: {row['error'][:_ERROR_LENGTH_MAX]!r}"
-        if each["refused"]:
+        line = f"source {name}: {'no leader reports it' if each.state == 'follower' else each.state}"
+        if each.backlog is not None:
+            line += f", backlog {each.backlog:,}, oldest {_span(each.oldest_s or 0)}, refused {each.refused:,}"
+        yield f"{line}: {each.last_error}".removesuffix(": ")
+        for row in each.refused_rows:
+            yield f"  row {row.id}, lane {row.lane!r}: {row.error[:_ERROR_LENGTH_MAX]!r}"
+        if each.refused:
             yield "  in fencepost_outbox, correct each row and set its error to NULL, or delete it"
 
 
-def guarantee_warnings(status: Mapping[str, Any]) -> Iterator[str]:
-    for name, each in status.get("resources", {}).items():
-        if reason := each.get("guarantee_reason"):
-            yield f"the guarantee of resource {name} is {each['guarantee']}: {reason}"
+def warnings(answers: Answers) -> Iterator[str]:
+    if not (nodes := reached(answers)):
+        return
+    for what, text in _SHARED_SETTINGS.items():
+        groups: dict[str, list[str]] = {}
+        for each in nodes:
+            groups.setdefault(text(each), []).append(each.node_id)
+        if len(groups) > 1:
+            yield f"{what}: " + "; ".join(f"{', '.join(names)} {value}" for value, names in groups.items())
+    for each in nodes:
+        yield from (f"{each.node_id}: {warning}" for warning in each.tls.warnings)
+        if each.disk.low:
+            reserve = "" if each.disk.reserve_held else ", and the reserve is used up"
+            yield f"{each.node_id} has {each.disk.free_bytes >> 20} MiB left on its disk{reserve}"
+    newest = best_informed(nodes)
+    yield from guarantee_warnings(newest)
+    yield from clock_warnings(newest)
+    known = {peer: link.client_address for each in nodes for peer, link in each.peers.items() if link.client_address}
+    for node in members_in(newest):
+        if node in known and known[node] not in answers and all(each.node_id != node for each in nodes):
+            yield f"{node} is a member, and its address {known[node]} is not among the endpoints; it did not answer"
 
 
-def clock_warnings(status: Mapping[str, Any]) -> Iterator[str]:
-    clock = status.get("clock", {})
-    for node in clock.get("skewed", ()):
-        skew_s = clock["skew_s"][node]
+def guarantee_warnings(status: Status) -> Iterator[str]:
+    for name, each in status.resources.items():
+        if reason := each.guarantee_reason:
+            yield f"the guarantee of resource {name} is {each.guarantee}: {reason}"
+
+
+def clock_warnings(status: Status) -> Iterator[str]:
+    if (clock := status.clock) is None:
+        return
+    for node in clock.skewed:
+        skew_s = clock.skew_s[node]
         direction = "ahead of" if skew_s > 0 else "behind"
         yield f"clock skew: {node} is {_span(skew_s)} {direction} the majority; check its time synchronisation"
-    if ahead_s := clock.get("ahead_s"):
+    if ahead_s := clock.ahead_s:
         yield f"clock skew: cluster time is {_span(ahead_s)} ahead of the nodes' clocks, and never goes back"
 
 

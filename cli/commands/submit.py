@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from ...raft.api.commands import GetCommand
 from ...raft.core.errors import CommandFailed, FencepostError, OutcomeUnknown
 from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Answer, Wait
@@ -148,12 +149,12 @@ async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -
     """``error``, refined with the command's state if the leader has it."""
     identity = command.operation_id
     try:
-        found = await client.call("command.get", {"id": identity}, leader=True, timeout_s=LOOKUP_TIMEOUT_S)
+        found = await client.ask(GetCommand(identity), timeout_s=LOOKUP_TIMEOUT_S)
     except FencepostError:
         return error
-    why = f"it waits: {found['waiting_reason']}" if found.get("waiting_reason") else f"it is {found['state']}"
+    why = f"it waits: {found.waiting_reason}" if found.waiting_reason else f"it is {found.state}"
     return Unfinished(
-        f"operation {identity} was committed at index {found['index']} and was not answered in time; {why}",
+        f"operation {identity} was committed at index {found.index} and was not answered in time; {why}",
         tried=error.tried, next_step=error.next_step,
     )  # fmt: skip
 

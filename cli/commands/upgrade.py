@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
 
 import click
 
+from ...raft.api.cluster import UpgradeCluster
+from ...raft.api.method import R, Request, to_wire
+from ...raft.api.status import GetStatus, Status
 from ...raft.core.errors import NotFound
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ..app import Session, at_terminal, confirm, subcommand
@@ -21,8 +23,8 @@ from ..app import Session, at_terminal, confirm, subcommand
 @click.option("--dry-run", is_flag=True, help="Check the members and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation at a terminal.")
 def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
-    body = ask_upgraded_leader(session, "cluster.upgrade", dry_run=True)
-    before, level = body["previous_level"], body["feature_level"]
+    body = ask_upgraded_leader(session, UpgradeCluster(dry_run=True))
+    before, level = body.previous_level, body.feature_level
     if before == level:
         line = f"the feature level is already {level}"
     elif dry_run:
@@ -30,26 +32,26 @@ def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
     else:
         if at_terminal() and not yes:
             confirm(f"Raise the feature level from {before} to {level}, which cannot be undone")
-        ask_upgraded_leader(session, "cluster.upgrade")
+        ask_upgraded_leader(session, UpgradeCluster())
         line = f"raised the feature level from {before} to {level}"
-    session.render.show_text("ClusterUpgrade", {**body, "dry_run": dry_run}, [line])
+    session.render.show_text("ClusterUpgrade", {**to_wire(body), "dry_run": dry_run}, [line])
 
 
-def ask_upgraded_leader(session: Session, method: str, **parameters: Any) -> Any:
+def ask_upgraded_leader(session: Session, request: Request[R]) -> R:
     """Call a method that a leader of the first version does not have."""
     try:
-        return session.ask_leader(method, **parameters)
+        return session.ask(request)
     except NotFound as error:
         if not error.message.startswith("no method"):
             raise
         raise LevelTooLow(
-            f"the leader, {session.ask_leader('status')['node_id']}, supports only level 1",
+            f"the leader, {session.ask(GetStatus()).node_id}, supports only level 1",
             next_step=f"once every member runs {FIRST_VERSIONS[2]} or later:  fencepost cluster upgrade",
         ) from None
 
 
-def level_lines(status: Mapping[str, Any]) -> Iterator[str]:
+def level_lines(status: Status) -> Iterator[str]:
     """What ``status`` says while the leader supports a higher level than the cluster has."""
-    level, supported = status["feature_level"], status["supported_level"]
-    if level < supported and status["leader"]:
+    level, supported = status.feature_level, status.supported_level
+    if level < supported:
         yield f"feature level {level} of {supported}; once every member is upgraded:  fencepost cluster upgrade"

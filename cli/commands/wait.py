@@ -8,13 +8,15 @@ from collections.abc import Awaitable, Callable
 
 import click
 
+from ...raft.api.commands import GetCommand
+from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...resources.common.settings import did_you_mean
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, subcommand
+from .cluster_view import STATUS_TIMEOUT_S, best_informed, is_ready, part_of, reached, require_leader, statuses
 from .member import is_responsive, members_of
-from .status import STATUS_TIMEOUT_S, is_ready, leader_resources, leader_text, require_leader, statuses
 
 POLL_S = 0.1
 ROUND_S = 3.0
@@ -94,20 +96,23 @@ def parse_condition(text: str) -> Probe:
 
 
 async def _leader(client: Client, *, ready: bool) -> tuple[bool, str]:
-    body = require_leader(await statuses(client, STATUS_TIMEOUT_S))
-    leader, resources = body["leader"], leader_resources(body)
-    if not ready or not leader["confirmed"]:
-        return leader["confirmed"], f"leader {leader_text(leader)}"
+    answers = await statuses(client, STATUS_TIMEOUT_S)
+    leader = require_leader(answers)
+    resources = leader.resources(answers)
+    if not ready or not leader.confirmed:
+        return leader.confirmed, f"leader {leader}"
     waiting = [name for name in resources if not is_ready(resources[name])]
-    why = {name: f" ({error})" for name in waiting if (error := resources[name].get("last_error"))}
-    states = ", ".join(f"{name}:{resources[name]['activation']}{why.get(name, '')}" for name in waiting or resources)
-    return not waiting, f"leader {leader['node']} in term {leader['term']}; {states or 'no resources'}"
+    why = {name: f" ({error})" for name in waiting if (error := resources[name].last_error)}
+    states = ", ".join(f"{name}:{resources[name].activation}{why.get(name, '')}" for name in waiting or resources)
+    return not waiting, f"leader {leader.node} in term {leader.term}; {states or 'no resources'}"
 
 
 async def _applied(client: Client, index: int) -> tuple[bool, str]:
-    body = require_leader(await client.call_all("status", {}, timeout_s=STATUS_TIMEOUT_S))
-    members = [row for row in body["nodes"] if row["reachable"] and row["part"] in (None, "learner")]
-    applied = {row["node"]: row["applied"] for row in members}
+    answers = await client.ask_all(GetStatus(), timeout_s=STATUS_TIMEOUT_S)
+    require_leader(answers)
+    nodes = reached(answers)
+    newest = best_informed(nodes)
+    applied = {each.node_id: each.applied_index for each in nodes if part_of(each, newest) in ("", "learner")}
     found = ", ".join(f"{node}:{at}" for node, at in applied.items()) or "on no member"
     return min(applied.values(), default=-1) >= index, f"applied {found}"
 
@@ -129,24 +134,22 @@ class CaughtUp:
         node = self._node
         if self._now() - self._began > ROUND_S:
             await members_of(client)  # A new leader knows the commit index only once it can serve a read.
-            self._target = (await client.call("status", {}, leader=True))["commit_index"]
+            self._target = (await client.ask(GetStatus())).commit_index
             self._began = self._now()
         elapsed_s = self._now() - self._began
-        members = {row["node"]: row for row in (await members_of(client))["members"]}
+        members = {row.node: row for row in (await members_of(client)).members}
         if node not in members:
             return False, f"{node} is not a member{did_you_mean(node, members)}"
         # The leader remembers the match index of a node that has stopped: only an answer in this round counts.
         if not is_responsive(members[node], within_s=elapsed_s):
             return False, f"{node} does not answer the leader"
-        reached = members[node]["match_index"] or 0
-        for answer in (await statuses(client, STATUS_TIMEOUT_S)).values():
-            if isinstance(answer, dict) and answer["node_id"] == node:
-                reached = min(reached, answer["applied_index"])
-        return reached >= self._target, f"{node} is at index {reached}; the commit index was {self._target}"
+        own = [each for each in reached(await statuses(client, STATUS_TIMEOUT_S)) if each.node_id == node]
+        index = min([members[node].match_index or 0, *(each.applied_index for each in own)])
+        return index >= self._target, f"{node} is at index {index}; the commit index was {self._target}"
 
 
 async def _command(client: Client, identity: str, state: str) -> tuple[bool, str]:
-    now = str((await client.call("command.get", {"id": identity}, leader=True))["state"])
+    now = (await client.ask(GetCommand(identity))).state
     found = f"command {identity} is {now}"
     if now in TERMINAL and state not in ("done", now):
         raise CheckFailed(f"command={identity}:{state} can no longer hold; {found}", next_step="fencepost status")

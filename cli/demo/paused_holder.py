@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ...jepsen.cluster.local import node_command, read_log_lines, until
+from ...raft.api.scopes import GetScope
 from ...raft.coordination.token import ScopeToken
 from .proof import Finding
 from .stage import Stage
@@ -82,7 +83,7 @@ async def _reported(stage: Stage, name: str, *events: str, number: int = 0) -> d
 
 async def _queued(stage: Stage, name: str) -> None:
     async def look() -> bool:
-        return name in (await client.call("scope.get", {"scope": SCOPE}, leader=True))["queue"]
+        return name in (await client.ask(GetScope(SCOPE))).queue
 
     async with stage.cluster.client() as client:
         await until(look, within_s=30, what=f"{name} waiting for the scope")

@@ -6,7 +6,8 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from ...jepsen.cluster.local import Status, until
+from ...jepsen.cluster.local import until
+from ...raft.api.status import Status
 from ...raft.core.errors import CheckFailed
 from ..output import token_text
 from . import paused_holder
@@ -38,18 +39,18 @@ async def stale_leader(stage: Stage) -> None:
         "noticing. Here SIGSTOP pauses the leader just before it writes a payment."
     )
     payment = await _freeze_in_payment(stage, leader)
-    node, token = leader["node_id"], token_text(leader["resources"][RESOURCE]["token"])
+    node, token = leader.node_id, token_text(leader.resources[RESOURCE].token)
     tell.fact(f"{node} executes {payment.operation_id} under token {token}, and is frozen before the ledger has it")
     stage.payments.note("late-write", operation_id=payment.operation_id, node=node)
 
     tell.act("Another node takes over")
     tell.say(f"{node} still believes that it leads. The others continue without it:")
     successor = await stage.elected(besides=[node])
-    done = await stage.reached("succeeded", successor["node_id"], payment)
+    done = await stage.reached("succeeded", successor.node_id, payment)
     _tell_election(stage, successor)
     tell.fact(
-        f"{successor['node_id']} has executed {payment.operation_id} (attempt {done['attempt']}), under token "
-        f"{token_text(done['token'])}"
+        f"{successor.node_id} has executed {payment.operation_id} (attempt {done.attempt}), under token "
+        f"{token_text(done.token)}"
     )
     await stage.payments.answered_more(10)
     tell.fact(
@@ -84,8 +85,8 @@ async def crash_loop(stage: Stage) -> None:
     tell.act("kill -9 before the effect")
     tell.say("The leader dies while it executes a payment that is not in the ledger yet.")
     payment = await _freeze_in_payment(stage, leader)
-    stage.kill(leader["node_id"])
-    tell.fact(f"{leader['node_id']} is killed; the ledger does not have {payment.operation_id}")
+    stage.kill(leader.node_id)
+    tell.fact(f"{leader.node_id} is killed; the ledger does not have {payment.operation_id}")
     stage.payments.note("tried-again", operation_id=payment.operation_id)
     leader = await _replaced(stage, leader, payment, "executed now, for the first time")
 
@@ -95,28 +96,28 @@ async def crash_loop(stage: Stage) -> None:
         "are frozen until the leader has been killed."
     )
     payment = stage.payments.pay("pay_slowly")
-    await stage.reached("dispatched", leader["node_id"], payment)
-    followers = stage.others(leader["node_id"])
+    await stage.reached("dispatched", leader.node_id, payment)
+    followers = stage.others(leader.node_id)
     stage.freeze(*followers)
     await until(lambda: stage.in_ledger(payment), within_s=10, what=f"{payment.operation_id} in the ledger")
-    stage.kill(leader["node_id"])
+    stage.kill(leader.node_id)
     stage.thaw(*followers)
-    tell.fact(f"{leader['node_id']} is killed; the ledger has {payment.operation_id}, but no outcome is committed")
+    tell.fact(f"{leader.node_id} is killed; the ledger has {payment.operation_id}, but no outcome is committed")
     stage.payments.note("recognised", operation_id=payment.operation_id)
     leader = await _replaced(stage, leader, payment, "retried; the ledger returns its stored result")
 
     tell.act("kill -9 at any moment")
     await stage.payments.answered_more(random.Random(stage.seed).randint(5, 40))
     payment = stage.payments.pay()
-    stage.kill(leader["node_id"])
-    tell.fact(f"{leader['node_id']} is killed just after {payment.operation_id} was submitted")
+    stage.kill(leader.node_id)
+    tell.fact(f"{leader.node_id} is killed just after {payment.operation_id} was submitted")
     await _replaced(stage, leader, payment, "done")
     await stage.finish()
 
 
 async def partition(stage: Stage) -> None:
     tell = stage.narrator
-    node = (await _opening(stage))["node_id"]
+    node = (await _opening(stage)).node_id
     tell.act("The network cuts the leader off in the middle of a payment")
     tell.say("Its links to the other nodes go silent. It keeps running, and it still reaches the ledger.")
     payment = stage.payments.pay("pay_late")
@@ -126,7 +127,7 @@ async def partition(stage: Stage) -> None:
 
     tell.act("The majority elects another leader")
     successor = await stage.elected(besides=[node])
-    await stage.reached("succeeded", successor["node_id"], payment)
+    await stage.reached("succeeded", successor.node_id, payment)
     _tell_election(stage, successor)
     if refusal := await stage.refusal(payment, within_s=2):
         stage.payments.note("late-write", operation_id=payment.operation_id, node=node)
@@ -150,16 +151,16 @@ async def rolling(stage: Stage) -> None:
     leader = await _opening(stage)
     tell.act("Each node is stopped and started again, the leader last")
     tell.say("On SIGTERM a node finishes its running effects, transfers leadership and exits. Payments continue.")
-    for node in [*stage.others(leader["node_id"]), leader["node_id"]]:
+    for node in [*stage.others(leader.node_id), leader.node_id]:
         stage.payments.reset_gap()
         codes = await stage.stop(node)
         await stage.payments.answered_more(5)
         await stage.pause()
-        status = await stage.cluster.ready()
+        status = await stage.ready()
         stage.start(node)
-        await stage.cluster.caught_up(int(status["commit_index"]))
+        await stage.cluster.caught_up(status.commit_index)
         await stage.payments.answered_more(5)
-        role = "the leader" if node == leader["node_id"] else "a follower"
+        role = "the leader" if node == leader.node_id else "a follower"
         tell.fact(
             f"{node}, {role}: exited with {codes[node]}, is back and has caught up; longest time without an answer "
             f"{stage.payments.longest_gap_s:.2f} s"
@@ -231,8 +232,8 @@ async def _opening(stage: Stage) -> Status:
             f"{', '.join(gone)} exited unexpectedly: {stage.cluster.last_line(gone[0])}", next_step="run it again"
         )
     tell.fact(
-        f"{status['node_id']} leads in term {status['term']}; it claimed the ledger with token "
-        f"{token_text(status['resources'][RESOURCE]['token'])}, so lower tokens are now refused"
+        f"{status.node_id} leads in term {status.term}; it claimed the ledger with token "
+        f"{token_text(status.resources[RESOURCE].token)}, so lower tokens are now refused"
     )
     stage.payments.reset_gap()
     stage.payments.begin()
@@ -244,7 +245,7 @@ async def _opening(stage: Stage) -> Status:
 
 async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
     """Freeze the leader while it executes a payment. On a busy machine the moment can be missed."""
-    node = leader["node_id"]
+    node = leader.node_id
     for _ in range(CATCH_TRIES):
         payment = stage.payments.pay("pay_slowly")
         await stage.reached("dispatched", node, payment)
@@ -260,8 +261,8 @@ async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
 
 async def _follows(stage: Stage, node: str) -> None:
     async def look() -> bool:
-        status = await stage.cluster.status(node)
-        return status is not None and status["role"] == "follower" and bool(status["leader"])
+        status = await stage.status(node)
+        return status is not None and status.role == "follower" and bool(status.leader)
 
     await until(look, within_s=15, what=f"{node} as a follower")
 
@@ -269,22 +270,21 @@ async def _follows(stage: Stage, node: str) -> None:
 async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -> Status:
     """Wait for a killed leader's successor to finish the payment, then restart the node."""
     tell = stage.narrator
-    successor = await stage.elected(besides=[leader["node_id"]])
-    await stage.reached("succeeded", successor["node_id"], payment)
+    successor = await stage.elected(besides=[leader.node_id])
+    await stage.reached("succeeded", successor.node_id, payment)
     _tell_election(stage, successor)
     tell.fact(f"{payment.operation_id}: {what}")
     await stage.pause()
-    stage.start(leader["node_id"])
-    await stage.cluster.caught_up(int(successor["commit_index"]))
-    tell.fact(f"{leader['node_id']} is started again and has caught up")
+    stage.start(leader.node_id)
+    await stage.cluster.caught_up(successor.commit_index)
+    tell.fact(f"{leader.node_id} is started again and has caught up")
     stage.payments.reset_gap()
     await stage.payments.answered_more(5)
-    return await stage.cluster.ready()
+    return await stage.ready()
 
 
 def _tell_election(stage: Stage, status: Status) -> None:
-    record = status["last_election"]
-    stage.narrator.fact(f"{status['node_id']} leads in term {record['token']['term']}. The failover took:")
-    stage.narrator.rows(
-        [(row["stage"], f"{row['seconds']:.3f} s", STAGES.get(row["stage"], "")) for row in record["stages"]]
-    )
+    record = status.last_election
+    assert record is not None  # Stage.elected has waited for it.
+    stage.narrator.fact(f"{status.node_id} leads in term {record.token.term}. The failover took:")
+    stage.narrator.rows([(row.stage, f"{row.seconds:.3f} s", STAGES.get(row.stage, "")) for row in record.stages])

@@ -6,15 +6,17 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any
 
 from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.progress_bar import ProgressBar
 from rich.table import Table
 
-from ...jepsen.cluster.local import LocalCluster, Status, until
+from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, LocalCluster, until
 from ...jepsen.cluster.network import LocalNetwork
+from ...raft.api.commands import CommandDetail, GetCommand
+from ...raft.api.method import Consistency
+from ...raft.api.status import GetStatus, Status
 from ...raft.core.errors import FencepostError
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Refusal
@@ -47,9 +49,9 @@ class Stage:
         """Start the nodes, and kill any that remain when the block ends. Opens ``view`` of the status page, if any."""
         viewer = self._viewer = None if view is None else Viewer(self.narrator, self._healthy)
         page = viewer.serving(self.cluster) if viewer else nullcontext()
-        async with page, self._network, self.cluster, self.cluster.client() as client:
+        async with page, self._network, self.cluster, self.cluster.client() as self._client:
             self.start()
-            self.payments = Payments(client, self.folder, self.seed)
+            self.payments = Payments(self._client, self.folder, self.seed)
             async with aclosing(self.payments), in_background(self._watch()):
                 if viewer:
                     await self.cluster.ready()
@@ -109,15 +111,23 @@ class Stage:
     def others(self, node: str) -> list[str]:
         return [other for other in self.cluster.nodes if other != node]
 
-    async def reached(self, state: str, node: str, payment: Payment) -> dict[str, Any]:
-        """Wait until ``node`` has the payment in ``state``."""
+    async def status(self, node: str) -> Status | None:
+        found = await self.cluster.status(node)
+        return None if found is None else GetStatus().parse_reply(found)
 
-        async def look() -> dict[str, Any] | None:
+    async def ready(self, besides: Sequence[str] = ()) -> Status:
+        return GetStatus().parse_reply(await self.cluster.ready(besides=besides))
+
+    async def reached(self, state: str, node: str, payment: Payment) -> CommandDetail:
+        """Wait until ``node`` has the payment in ``state``."""
+        query = GetCommand(payment.operation_id, consistency=Consistency.STALE)
+
+        async def look() -> CommandDetail | None:
             with suppress(FencepostError):
-                found = await self.cluster.call(
-                    node, "command.get", {"id": payment.operation_id, "consistency": "stale"}
+                found = await self._client.ask(
+                    query, endpoint=self.cluster.endpoints[node], timeout_s=QUESTION_TIMEOUT_S
                 )
-                return found if found["state"] == state else None
+                return found if found.state == state else None
             return None
 
         return await until(look, within_s=30, what=f"{payment.operation_id} {state} on {node}")
@@ -139,15 +149,15 @@ class Stage:
 
     async def elected(self, besides: Sequence[str] = (), *, first_effect: bool = True) -> Status:
         """Wait for a leader with every resource active, and its election timings."""
-        status = await self.cluster.ready(besides=besides)
-        node, term = status["node_id"], str(status["term"])
+        status = await self.ready(besides)
+        node, term = status.node_id, str(status.term)
 
         async def look() -> Status | None:
-            found = await self.cluster.status(node)
-            record = found["last_election"] if found is not None else None
-            if record is None or record["token"]["term"] != term:
+            found = await self.status(node)
+            record = found.last_election if found is not None else None
+            if record is None or record.token.term != term:
                 return None
-            done = not first_effect or any(stage["stage"] == "first-effect" for stage in record["stages"])
+            done = not first_effect or any(stage.stage == "first-effect" for stage in record.stages)
             return found if done else None
 
         return await until(look, within_s=30, what=f"{node}'s first effect in term {term}")
@@ -157,8 +167,7 @@ class Stage:
         await self.payments.finish()
         if self._viewer:
             await self._viewer.wait_until_done()
-        status = await self.cluster.ready()
-        await self.cluster.caught_up(int(status["commit_index"]))
+        await self.cluster.caught_up((await self.ready()).commit_index)
         await self.stop()
 
     def draw(self) -> RenderableType:
@@ -167,9 +176,9 @@ class Stage:
         for node, condition in self._conditions.items():
             role, fence = "", ""
             if (status := self._seen.get(node)) and condition in ("running", "frozen"):
-                role = f"{'believes: ' if condition == 'frozen' else ''}{status['role']} in term {status['term']}"
-                if (resource := status["resources"][RESOURCE])["token"]:
-                    fence = f"ledger {resource['activation']}, token {token_text(resource['token'])}"
+                role = f"{'believes: ' if condition == 'frozen' else ''}{status.role} in term {status.term}"
+                if (resource := status.resources[RESOURCE]).token:
+                    fence = f"ledger {resource.activation}, token {token_text(resource.token)}"
             style = "bold" if role.startswith("leader") else _STYLES.get(condition)
             nodes.add_row(node, condition, role, fence, style=style)
         submitted, answered = self.payments.submitted, self.payments.answered
@@ -181,6 +190,6 @@ class Stage:
     async def _watch(self) -> None:
         """Poll the nodes for the live view. A frozen node keeps its last status."""
         while True:
-            found = await self.cluster.statuses()
+            found = {node: GetStatus().parse_reply(each) for node, each in (await self.cluster.statuses()).items()}
             self._seen = {node: last for node, last in self._seen.items() if self._conditions[node] == "frozen"} | found
             await asyncio.sleep(WATCH_S)

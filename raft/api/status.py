@@ -87,8 +87,9 @@ class SourceStatus(Struct):
 
 
 class Tls(Struct, omit_defaults=True):
-    """Without TLS, no field is sent."""
+    """`mode` is off, optional or required. Without TLS, only that and `warnings` are sent."""
 
+    mode: str = ""
     serial: str = ""
     expires_s: int = 0
     authorities: Sequence[str] = ()

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from fencepost.cli.commands.events import merged
+from fencepost.raft.api.cluster import Election, Events, Stage
+from fencepost.raft.api.method import Token
 from fencepost.raft.core.errors import NoEndpoint
 
 from .nodes import THREE, Cluster, unused_address
@@ -63,13 +65,11 @@ def test_who_does_not_answer_is_named(degraded: Cluster) -> None:
 
 
 def test_an_election_counts_once_with_the_stages_that_came_last() -> None:
-    def election(index: int, term: str, *stages: str) -> dict[str, Any]:
-        seconds = [{"stage": stage, "seconds": 1.0} for stage in stages]
-        return {"index": index, "time_ns": index, "node": "n1", "token": {"incarnation": "1", "term": term},
-                "stages": seconds}  # fmt: skip
+    def election(index: int, term: str, *stages: str) -> Election:
+        return Election(index, index, "n1", Token("1", term), [Stage(stage, 1.0) for stage in stages])
 
-    behind = {"elections": [election(3, "2", "elect")]}
-    ahead = {"elections": [election(5, "2", "elect", "first-effect"), election(9, "4", "elect")]}
+    behind = Events([election(3, "2", "elect")], [], [])
+    ahead = Events([election(5, "2", "elect", "first-effect"), election(9, "4", "elect")], [], [])
     found = merged({"a": behind, "b": ahead, "c": NoEndpoint("connection refused")})
     assert [(row["term"], row["index"], row["detail"]) for row in found.values()] == [
         (2, 5, "elect 1.000 s, first-effect 1.000 s"),

@@ -33,7 +33,7 @@ from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
 from .nodes import CLUSTER, THREE, Cluster, unused_address
-from .running import PROGRAM, environment, error_of, run, run_json, start
+from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, start
 
 
 def every_command() -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -229,6 +229,14 @@ def test_a_group_without_a_command_shows_its_help(path: tuple[str, ...]) -> None
         assert not line.endswith("..."), f"{line}: give it a short_help that fits"
 
 
+def test_commands_reach_the_nodes_only_through_typed_requests() -> None:
+    """The type checker then refuses a reply that is indexed by string, or a field that does not exist."""
+    untyped = re.compile(r"(?<!subprocess)\.call(_all)?\(|idempotent=")
+    sources = list((SOURCES / "fencepost" / "cli").resolve().rglob("*.py"))
+    assert len(sources) > 50
+    assert [path.name for path in sources if untyped.search(path.read_text())] == []
+
+
 # -- errors -----------------------------------------------------------------------------------------
 
 
@@ -355,7 +363,7 @@ def test_a_command_loads_only_what_it_needs() -> None:
     script = (
         "import sys; from fencepost.cli.main import fencepost; "
         "fencepost.main(['completion', 'fish'], standalone_mode=False); "
-        "heavy = ('rich', 'uvloop', 'fencepost.transport', 'fencepost.storage'); "
+        "heavy = ('rich', 'uvloop', 'fencepost.transport.client.api', 'fencepost.storage'); "
         "print([name for name in heavy if name in sys.modules])"
     )
     found = subprocess.run(

@@ -15,8 +15,7 @@ import pytest
 
 from fencepost.cli.commands.member import consequences
 from fencepost.cli.output import NotPromoted, Renderer
-from fencepost.raft.api.members import Membership
-from fencepost.raft.api.method import to_wire
+from fencepost.raft.api.members import Member, Membership
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import TransferRefused
 
@@ -214,17 +213,17 @@ def test_a_leader_that_cannot_hand_over_is_not_removed(trio: Cluster) -> None:
     assert "n2" in configuration(trio)["voters"]
 
 
-def member(node: str, part: str = "voter", leader: bool = False, heard: float | None = 0.1) -> dict[str, Any]:
+def member(node: str, part: str = "voter", leader: bool = False, heard: float | None = 0.1) -> Member:
     connected = None if leader else heard is not None
-    return {"node": node, "part": part, "leader": leader, "connected": connected, "last_contact_s": heard}
+    return Member(node, part, leader, "", connected, None, None, heard)
 
 
-def said_of(node: str, *members: dict[str, Any], quiet: str = "") -> str:
+def said_of(node: str, *members: Member, quiet: str = "") -> str:
     for row in members:
-        if row["node"] == quiet:
-            row.update(connected=False, last_contact_s=None)
-    voters = tuple(row["node"] for row in members if row["part"] == "voter" and row["node"] != node)
-    return "; ".join(consequences(members, to_wire(Membership.of(Configuration(voters))), node))
+        if row.node == quiet:
+            row.connected, row.last_contact_s = False, None
+    voters = tuple(row.node for row in members if row.part == "voter" and row.node != node)
+    return "; ".join(consequences(members, Membership.of(Configuration(voters)), node))
 
 
 def test_what_a_removal_would_cost_is_said() -> None:

@@ -1,15 +1,15 @@
 """Operator requests for many commands, and their confirmation."""
 
-import asyncio
 import json
 import sqlite3
+import string
 from contextlib import closing
 
 import pytest
 
 from fencepost import Command, Wait
 from fencepost.cli.commands import operator_requests
-from fencepost.cli.commands.request_batch import CONCURRENT_LANES, RequestBatch
+from fencepost.cli.commands.request_batch import CONCURRENT_LANES
 from fencepost.raft.core.errors import OutcomeUnknown, WrongState
 
 from .nodes import Cluster
@@ -101,12 +101,9 @@ def test_a_terminal_is_asked_first(fresh, monkeypatch):
     assert "released  yes" in run(*release, input="c-old\n").stdout
 
 
-async def test_a_cluster_failure_stops_the_batch():
-    async def send(client, operation_id):
-        await asyncio.sleep(0)
-        raise OutcomeUnknown("no answer")
-
-    rows = [{"id": str(n), "lane": None, "state": "dead", "attempt": 1} for n in range(CONCURRENT_LANES + 2)]
-    batch = RequestBatch("discard", rows, send)
-    await batch.run(None)
-    assert [each["did"] for each in batch.answers.values()] == ["unknown"] * CONCURRENT_LANES + ["skipped"] * 2
+def test_a_cluster_failure_stops_the_batch(fresh):
+    fresh.add("dead", *string.ascii_lowercase[: CONCURRENT_LANES + 2])
+    fresh.tap.refused["command.discard"] = OutcomeUnknown("no answer")
+    result = command(fresh, "discard", "--all", "--yes", "-o", "json")
+    done = [each["did"] for each in json.loads(result.stdout)["items"]]
+    assert (result.exit_code, done) == (5, ["unknown"] * CONCURRENT_LANES + ["skipped"] * 2)

@@ -5,17 +5,21 @@ from __future__ import annotations
 import json
 import re
 import signal
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from fencepost.cli.commands.membership import member_lines
+from fencepost.cli.commands.cluster_view import leader_of
 from fencepost.cli.commands.status import show, summarise
+from fencepost.cli.commands.status_notes import member_lines, warnings
 from fencepost.cli.output import Renderer
+from fencepost.raft.api.method import to_wire
+from fencepost.raft.api.status import GetStatus, Status
 from fencepost.raft.core.errors import NoEndpoint
 
-from .nodes import CLUSTER, LEDGER, THREE, TOKEN, Cluster, unused_address
+from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
 from .running import error_of, run, run_json, start
 
 
@@ -73,32 +77,44 @@ def test_differing_definitions_are_a_warning(tmp_path: Path) -> None:
             assert "definitions differ" in quiet.stderr, "a warning is no notice"
 
 
-def node(name: str, role: str, term: int, leader: str, **more: Any) -> dict[str, Any]:
-    return {
-        "node_id": name, "cluster_id": CLUSTER, "role": role, "term": term, "leader": leader, "commit_index": 1,
-        "applied_index": 1, "voters": ["n1", "n2", "n3"], "resources": {}, "definitions_digest": "d",
-        "leader_client_address": f"{leader}:1", **more,
-    }  # fmt: skip
+MakeStatus = Callable[..., Status]
 
 
-def test_commands_for_a_resource_that_is_not_defined_are_counted_and_named() -> None:
-    resources = {"ledger": {"activation": "ACTIVE", "pending": 2, "last_error": ""}}
+@pytest.fixture(scope="module")
+def node(running_trio: Cluster) -> MakeStatus:
+    """Makes variations of a real status. A dict updates the dict that it replaces."""
+    real = running_trio.call("status") | {"confirmed": False, "peers": {}}
+
+    def merged(old: Any, new: Any) -> Any:
+        if isinstance(old, dict) and isinstance(new, dict):
+            return old | {key: merged(old.get(key), value) for key, value in new.items()}
+        return new
+
+    def make(name: str, role: str, term: int, leader: str, **more: Any) -> Status:
+        own = {"node_id": name, "role": role, "term": term, "leader": leader, "leader_client_address": f"{leader}:1"}
+        return GetStatus().parse_reply(merged(real, {**own, "applied_index": 1, **more}))
+
+    return make
+
+
+def test_commands_for_a_resource_that_is_not_defined_are_counted_and_named(node: MakeStatus) -> None:
+    resources = {"ledger": {"pending": 2}}
     body = summarise({"a:1": node("n1", "leader", 3, "n1", resources=resources, undefined={"legder": 1})})
     row = body["nodes"][0]
     assert (row["pending"], row["error"]) == (3, "legder: not defined here, and 1 waiting for it")
 
 
-def test_what_is_confirmed() -> None:
+def test_what_is_confirmed(node: MakeStatus) -> None:
     def leader(**answers: Any) -> tuple[Any, ...] | None:
-        found = summarise({f"{name}:1": answer for name, answer in answers.items()})["leader"]
-        return found and (found["node"], found["term"], found["confirmed"], found["gone"])
+        found = leader_of({f"{name}:1": answer for name, answer in answers.items()})
+        return found and (found.node, found.term, found.confirmed, found.gone)
 
     away = NoEndpoint("connection refused")
     leads = node("n1", "leader", 5, "n1")
     assert leader(n1=leads, n2=node("n2", "follower", 5, "n1")) == ("n1", 5, True, False)
     # Alone it is believed only when it heard a quorum within its lease.
     assert leader(n1=leads, n2=away) == ("n1", 5, False, False)
-    assert leader(n1={**leads, "confirmed": True}, n2=away) == ("n1", 5, True, False)
+    assert leader(n1=node("n1", "leader", 5, "n1", confirmed=True), n2=away) == ("n1", 5, True, False)
     # Followers may go on naming a leader that has died.
     assert leader(n1=away, n2=node("n2", "follower", 5, "n1"), n3=node("n3", "follower", 5, "n1")) == (
         "n1", 5, False, True,
@@ -111,23 +127,25 @@ def test_what_is_confirmed() -> None:
     assert leader(n2=node("n2", "candidate", 6, "")) is None
 
 
-def test_while_a_change_of_members_is_under_way_both_majorities_have_to_name_the_leader() -> None:
+def test_while_a_change_of_members_is_under_way_both_majorities_have_to_name_the_leader(node: MakeStatus) -> None:
     joint = {"voters": ["n1", "n4", "n5"], "outgoing": ["n1", "n2", "n3"], "joint": True}
 
     def confirmed(*names: str) -> bool:
         leads = {"n1:1": node("n1", "leader", 5, "n1", **joint)}
         found = summarise(leads | {f"{name}:1": node(name, "follower", 5, "n1", **joint) for name in names})
-        return bool(found["leader"]["confirmed"])
+        return found["leader"].confirmed
 
     assert not confirmed("n4", "n5")
     assert not confirmed("n2", "n3")
     assert confirmed("n2", "n4")
     body = summarise({"n1:1": node("n1", "leader", 5, "n1", **joint)})
     assert body["members"]["joint"] is True
-    assert member_lines(body["members"]) == ["a membership change is in progress: from n1 n2 n3 to n1 n4 n5"]
+    assert list(member_lines(node("n1", "leader", 5, "n1", **joint))) == [
+        "a membership change is in progress: from n1 n2 n3 to n1 n4 n5"
+    ]
 
 
-def test_what_a_node_is_beside_its_role() -> None:
+def test_what_a_node_is_beside_its_role(node: MakeStatus) -> None:
     more = {"voters": ["n1", "n2"], "learners": ["n4"]}
     body = summarise(
         {
@@ -141,7 +159,7 @@ def test_what_a_node_is_beside_its_role() -> None:
     parts = {row["node"]: row["part"] for row in body["nodes"]}
     assert parts == {"n1": None, "n2": None, "n3": "no member", "n4": "learner", "n5": "waiting"}
     assert body["members"] == {"voters": ["n1", "n2"], "outgoing": [], "learners": ["n4"], "joint": False}
-    assert member_lines(body["members"]) == ["learners, which do not vote: n4"]
+    assert list(member_lines(node("n1", "leader", 5, "n1", **more))) == ["learners, which do not vote: n4"]
     # A node that waits alone is none that has been removed.
     assert summarise({"n5:1": node("n5", "follower", 0, "", voters=[])})["nodes"][0]["part"] == "waiting"
 
@@ -170,12 +188,11 @@ def test_who_is_sent_a_snapshot_and_who_was_not_asked(trio: Cluster) -> None:
     assert "not among the endpoints" not in run("status", "--endpoints", away).stderr
 
 
-def test_a_node_that_found_another_state_elsewhere_says_so() -> None:
+def test_a_node_that_found_another_state_elsewhere_says_so(node: MakeStatus) -> None:
     digest = {"index": 3000, "digests": {"2": "01ab"}, "agreed_index": 2000, "differences": 0}
-    quiet, loud = node("n1", "leader", 7, "n1"), node("n2", "follower", 7, "n1")
-    rows = summarise(
-        {"n1:1": {**quiet, "state_digest": digest}, "n2:1": {**loud, "state_digest": {**digest, "differences": 2}}}
-    )["nodes"]
+    quiet = node("n1", "leader", 7, "n1", state_digest=digest)
+    loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2})
+    rows = to_wire(summarise({"n1:1": quiet, "n2:1": loud}))["nodes"]
     assert rows[0]["error"] is None
     assert "STATE_DIVERGED" in rows[1]["error"]
     assert rows[1]["state_digest"]["differences"] == 2
@@ -185,13 +202,13 @@ def outbox(**more: int) -> dict[str, int]:
     return {"operations": 0, "forgotten": 0, "retention_ns": 0, "retention_count": 0} | more
 
 
-def test_what_is_remembered_is_that_of_whoever_has_applied_most() -> None:
+def test_what_is_remembered_is_that_of_whoever_has_applied_most(node: MakeStatus) -> None:
     behind = node("n1", "leader", 7, "n1", outbox=outbox(operations=1))
     ahead = node("n2", "follower", 7, "n1", outbox=outbox(operations=1234, forgotten=5), applied_index=9)
-    body = summarise({"n1:1": behind, "n2:1": ahead})
+    body = to_wire(summarise({"n1:1": behind, "n2:1": ahead}))
     assert body["outbox"]["operations"] == 1234
     assert body["nodes"][0]["outbox"]["operations"] == 1
-    assert summarise({"n1:1": node("n1", "leader", 7, "n1")})["outbox"] is None
+    assert summarise({"n1:1": NoEndpoint("connection refused")})["outbox"] is None
 
 
 @pytest.mark.parametrize(
@@ -203,34 +220,32 @@ def test_what_is_remembered_is_that_of_whoever_has_applied_most() -> None:
     ],
 )
 def test_what_is_remembered_stands_in_a_line(
-    retention: dict[str, int], said: str, capsys: pytest.CaptureFixture[str]
+    node: MakeStatus, retention: dict[str, int], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = outbox(operations=1234, forgotten=5, **retention)
-    show(Renderer(), summarise({"n1:1": node("n1", "leader", 7, "n1", outbox=found)}))
+    show(Renderer(), {"n1:1": node("n1", "leader", 7, "n1", outbox=found)})
     assert f"commands: 1,234 remembered, 5 forgotten; retention {said}" in capsys.readouterr().out.splitlines()
 
 
-def test_nodes_that_want_to_remember_for_different_times_are_a_warning() -> None:
-    def wants(name: str, window_ns: int, ended_max: int) -> dict[str, Any]:
+def test_nodes_that_want_to_remember_for_different_times_are_a_warning(node: MakeStatus) -> None:
+    def wants(name: str, window_ns: int, ended_max: int) -> Status:
         return node(name, "follower", 7, "n1", retention_wanted={"window_ns": window_ns, "ended_max": ended_max})
 
     alike = {"n1:1": wants("n1", 60_000_000_000, 5), "n2:1": wants("n2", 60_000_000_000, 5)}
-    assert summarise(alike)["warnings"] == []
-    body = summarise({**alike, "n3:1": wants("n3", 0, 0)})
-    assert body["warnings"] == [
+    assert list(warnings(alike)) == []
+    assert list(warnings({**alike, "n3:1": wants("n3", 0, 0)})) == [
         "the nodes' [outbox] retention differs, and the leader's applies: "
         "n1, n2 1m or 5 finished commands; n3 unlimited"
     ]
 
 
-def test_nodes_that_wait_for_different_times_are_a_warning_s49() -> None:
-    def waits(name: str, election_timeout_ms: int) -> dict[str, Any]:
+def test_nodes_that_wait_for_different_times_are_a_warning_s49(node: MakeStatus) -> None:
+    def waits(name: str, election_timeout_ms: int) -> Status:
         timing = {"heartbeat_ns": 100_000_000, "election_timeout_ns": election_timeout_ms * 1_000_000}
         return node(name, "follower", 7, "n1", timing=timing)
 
-    assert summarise({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 1000)})["warnings"] == []
-    body = summarise({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 500)})
-    assert body["warnings"] == [
+    assert list(warnings({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 1000)})) == []
+    assert list(warnings({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 500)})) == [
         "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout: "
         "n1 1s with heartbeats of 100ms; n2 500ms with heartbeats of 100ms"
     ]
@@ -359,7 +374,7 @@ def test_status_warns_of_clock_skew_and_a_lowered_guarantee(trio):
     answers = {"n2": trio.call("status") | {"peers": {}}}
     answers["n2"]["clock"] = {"skew_s": {"n1": 40 * 86_400, "n2": 0, "n3": -9}, "skewed": ["n1", "n3"], "ahead_s": 7200}
     answers["n2"]["resources"]["ledger"] |= {"guarantee": "keyed", "guarantee_reason": "appendonly is off"}
-    assert summarise(answers)["warnings"] == [
+    assert list(warnings({"n2": GetStatus().parse_reply(answers["n2"])})) == [
         "the guarantee of resource ledger is keyed: appendonly is off",
         "clock skew: n1 is 40.0 days ahead of the majority; check its time synchronisation",
         "clock skew: n3 is 9.0 s behind the majority; check its time synchronisation",

@@ -1,10 +1,12 @@
 """``wait --for node=ID:caught-up``."""
 
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 
 from fencepost.cli.commands.wait import CaughtUp
+from fencepost.raft.api.members import Member
 
 
 @dataclass
@@ -15,12 +17,12 @@ class Nodes:
     heard_at: float = -0.1
     now: float = 0
 
-    async def call(self, method, parameters, **_):
-        row = {"node": "n2", "leader": False, "connected": True, "last_contact_s": self.now - self.heard_at}
-        return {"commit_index": self.commit, "members": [{**row, "match_index": self.match}]}
+    async def ask(self, request):
+        member = Member("n2", "voter", False, "", True, self.match, 0, self.now - self.heard_at)
+        return SimpleNamespace(commit_index=self.commit, members=[member])
 
-    async def call_all(self, method, parameters, **_):
-        return {"address": {"node_id": "n2", "applied_index": self.applied}}
+    async def ask_all(self, request, **_):
+        return {"address": SimpleNamespace(node_id="n2", applied_index=self.applied)}
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,135 @@
+"""What the nodes' statuses say together: who leads, whether that is confirmed, and who is a member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+
+from ...raft.api.method import R
+from ...raft.api.status import GetStatus, ResourceStatus, Status
+from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
+from ...transport.client.api import Client
+
+STATUS_TIMEOUT_S = 2.0
+"""The limit for one round of queries, so that a frozen node does not use up the whole timeout."""
+
+Answers = Mapping[str, Status | FencepostError]
+
+
+class LeaderView(Struct):
+    """The leader, as far as the answers agree. ``agree`` of ``voters`` name it; ``gone`` if it is known to be away."""
+
+    node: str
+    term: int
+    confirmed: bool
+    agree: int
+    voters: int
+    address: str | None
+    gone: bool
+
+    def __str__(self) -> str:
+        return f"{self.node} in term {self.term}, {'confirmed' if self.confirmed else 'unconfirmed'}"
+
+    def resources(self, answers: Answers) -> dict[str, ResourceStatus]:
+        return next((each.resources for each in reached(answers) if each.node_id == self.node), {})
+
+
+async def statuses(client: Client, timeout_s: float | None = None) -> Answers:
+    """The status or error of each endpoint, by address; then that of each other member that answers."""
+    return await client.ask_all(GetStatus(), timeout_s=timeout_s, discover=True)
+
+
+def reached(answers: Mapping[str, R | FencepostError]) -> list[R]:
+    return [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
+
+
+def best_informed(nodes: Sequence[Status]) -> Status:
+    """The status of the leader of the highest term, else of its longest log."""
+    return max(nodes, key=lambda each: (each.term, each.role == "leader", each.last_index))
+
+
+def members_in(status: Status) -> list[str]:
+    return list(dict.fromkeys([*status.voters, *status.outgoing, *status.learners]))
+
+
+def part_of(status: Status, newest: Status) -> str:
+    """The label shown instead of the role of a node that is not a voter; otherwise empty."""
+    if not members_in(status):
+        return "waiting"
+    if not members_in(newest) or status.role == "leader":
+        return ""
+    if status.node_id in newest.learners:
+        return "learner"
+    return "" if status.node_id in members_in(newest) else "no member"
+
+
+def is_ready(resource: ResourceStatus) -> bool:
+    return resource.activation == "active" or not resource.required
+
+
+def leader_of(answers: Answers) -> LeaderView | None:
+    """The leader of the highest term for which any node names one."""
+    nodes = reached(answers)
+    claims = [each for each in nodes if each.leader]
+    if not claims:
+        return None
+    newest = max(claims, key=lambda each: (each.term, each.role == "leader"))
+    term, node, address = newest.term, newest.leader, newest.leader_client_address
+    agree = {each.node_id for each in nodes if (each.term, each.leader) == (term, node)}
+    superseded = any(each.term > term for each in nodes)
+    own = [each for each in nodes if (each.node_id, each.role, each.term) == (node, "leader", term)]
+    # Either a majority names it now, or it reports that it holds its lease.
+    named = all(len(agree & set(part)) > len(part) // 2 for part in (newest.voters, newest.outgoing) if part)
+    confirmed = bool(own) and not superseded and (named or any(each.confirmed for each in own))
+    gone = not own and (superseded or isinstance(answers.get(address), FencepostError))
+    return LeaderView(node, term, confirmed, len(agree & set(newest.voters)), len(newest.voters), address or None, gone)
+
+
+def failure_text(endpoint: str, error: FencepostError) -> str:
+    """The error's message without the endpoint's address."""
+    message = error.message.removeprefix(f"{endpoint} ").removeprefix("could not be reached: ")
+    return message.replace("no endpoint answered status", "no answer")
+
+
+def _refusal(answer: object) -> FencepostError | None:
+    """The error of a node that is running, but is full or rejects the client's credentials."""
+    if isinstance(answer, Busy) or (isinstance(answer, FencepostError) and answer.exit_code == TlsFailed.exit_code):
+        return answer
+    return None
+
+
+def require_answer(answers: Mapping[str, object]) -> None:
+    """Raise a refusal or NoEndpoint if every answer is an error."""
+    if not reached(answers):
+        raise next(filter(None, map(_refusal, answers.values())), None) or NoEndpoint(
+            "no node could be reached; nothing was sent",
+            tried=_tried(answers),
+            next_step="check --endpoints, and that the nodes run",
+        )
+
+
+def require_leader(answers: Answers) -> LeaderView:
+    """Raises NoEndpoint or NoLeader."""
+    require_answer(answers)
+    leader = leader_of(answers)
+    if leader and (refusal := _refusal(answers.get(leader.address or ""))):
+        raise refusal
+    if leader is None or leader.gone:
+        raise NoLeader(
+            "no leader, and nothing can be committed until there is one",
+            tried=_tried(answers),
+            next_step="a majority of the voters must be up; start those that are down",
+        )
+    return leader
+
+
+def _tried(answers: Mapping[str, object]) -> list[str]:
+    tried = []
+    for endpoint, answer in answers.items():
+        if isinstance(answer, FencepostError):
+            tried.append(f"{endpoint}  {failure_text(endpoint, answer)}")
+        elif isinstance(answer, Status):
+            leader = f", last leader {answer.leader}" if answer.leader else ""
+            tried.append(f"{endpoint}  up, {answer.role} in term {answer.term}{leader}")
+    return tried
