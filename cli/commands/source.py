@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 
 import click
@@ -25,7 +26,16 @@ from ..app import PATH, Session, subcommand
     "--config", "path", required=True, envvar="FENCEPOST_CONFIG", metavar="FILE", type=PATH, help="A node's TOML file."
 )
 @click.option("--sql", is_flag=True, help="Print the SQL for a migration instead of connecting.")
-async def init(session: Session, name: str, path: Path, sql: bool) -> None:
+@click.option(
+    "--schema",
+    "in_schema",
+    default="",
+    metavar="SCHEMA",
+    help="Create it in this PostgreSQL schema, even if a later schema of the search_path has one.",
+)
+async def init(session: Session, name: str, path: Path, sql: bool, in_schema: str) -> None:
+    if sql and in_schema:
+        raise click.UsageError("--sql takes no --schema: a migration uses the first schema of its own search_path")
     sources = load(path).sources
     if name not in sources:
         raise ConfigurationError(
@@ -33,12 +43,16 @@ async def init(session: Session, name: str, path: Path, sql: bool) -> None:
             next_step=f"add [sources.{name}] with kind, and url_env or path",
         )
     schema = sources[name].schema()
+    result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
     if not sql:
         table = sources[name].connector(os.environ)()
         try:
             with as_source(name):
-                await table.create()
+                location = await table.create(in_schema)
         finally:
             await table.close()
-    lines = schema.splitlines() if sql else [f"source {name}: the table fencepost_outbox is ready"]
-    session.render.show_text("SourceInit", {"source": name, "executed": not sql, "sql": schema}, lines)
+        result["table"] = location.table
+        lines = [f"source {name}: the table {location.table} is ready"]
+        if first := location.skipped_schema:
+            lines.append(f"It existed already. For a separate table in {first}, add --schema {shlex.quote(first)}")
+    session.render.show_text("SourceInit", result, lines)

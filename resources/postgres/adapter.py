@@ -11,6 +11,7 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from ...raft.core.errors import FenceError
@@ -27,10 +28,11 @@ from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in
 from . import tables
 from .batch import Batch
 from .catalog import Catalog, Migrated
-from .connection import PostgresBounds, PostgresConnection, Session
+from .connection import PostgresBounds, Session
 from .effect import PostgresEffect, Statement
 from .errors import sqlstate
 from .guard import Guard
+from .ledger_connection import LedgerConnection
 from .tables import Dedupe
 
 __all__ = ["Dedupe", "PostgresBounds", "PostgresEffect", "PostgresResource"]
@@ -61,6 +63,7 @@ class PostgresResource(LedgerAdapter):
         lane_results: int = 256,
         batch_limit: int = 256,
         bounds: PostgresBounds | None = None,
+        ca_file: Path | None = None,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         super().__init__(name, effects, cluster_id, batch_limit, time_ns)
@@ -68,12 +71,14 @@ class PostgresResource(LedgerAdapter):
         self.dedupes_by_place = dedupe is Dedupe.ORDERED_LANE
         self._lane_results = lane_results
         self._statements = {effect: Statement(name, effect, definition.sql) for effect, definition in effects.items()}
-        self._connection = PostgresConnection(
+        self._connection = LedgerConnection(
             name,
             url,
             schema=schema,
+            statements=[statement.sql for statement in self._statements.values()],
             lanes_ordered=dedupe is Dedupe.ORDERED_LANE,
             bounds=bounds or PostgresBounds(),
+            ca_file=ca_file,
         )
         self._catalog = Catalog(name, self._statements.values())
         self._grown: Counter[str] = Counter()

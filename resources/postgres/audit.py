@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from ...raft.core.errors import CheckFailed
 from ..common.audit import QUERIES, ledger_of
 from ..common.ledger import Ledger
-from ..common.server_url import MALFORMED, is_malformed
+from .connector import Connector, NoHost
+from .url import UnusableUrl
 
 
-async def read_ledger(url: str) -> Ledger:
+async def read_ledger(url: str, ca_file: Path | None = None) -> Ledger:
     """Everything that the database's ``fencepost`` schema holds, read in one snapshot; nothing is written.
 
     Of an ``ordered-lane`` resource that is what each lane has kept. Raises :class:`CheckFailed` if there is no
@@ -16,16 +19,16 @@ async def read_ledger(url: str) -> Ledger:
     """
     import asyncpg
 
-    if is_malformed(url):
-        raise CheckFailed(f"the url {MALFORMED}", next_step="correct the url")
     try:
-        connection = await asyncpg.connect(url, timeout=10, command_timeout=60, statement_cache_size=0)
+        connection = await Connector(url, ca_file=ca_file, timeout_s=10).connect(None, "fencepost", 60)
         try:
             async with connection.transaction(isolation="repeatable_read", readonly=True):
                 return ledger_of(*[await connection.fetch(query.format("fencepost.")) for query in QUERIES])
         finally:
             await connection.close()
-    except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError, ValueError) as error:
+    except UnusableUrl as error:
+        raise CheckFailed(f"the url {error}", next_step="correct the url") from None
+    except (NoHost, asyncpg.PostgresError, asyncpg.InterfaceError, OSError, ValueError) as error:
         raise CheckFailed(
             f"the database cannot be read as a ledger: {error}", next_step="check the address and the permissions"
         ) from error

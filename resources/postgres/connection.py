@@ -12,43 +12,43 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
 from ...raft.logs import get_logger
-from ..common.errors import library, unavailable
-from ..common.server_url import is_malformed, malformed, place_of
-from ..common.sql_ledger import BatchRefused, check_format, schema_error
-from .errors import CONNECT_REFUSED, STATEMENT_GONE, Cause, cause_of, outcome_of, session_survives, sqlstate
-from .guard_tables import FORMAT as GUARD_FORMAT
-from .guard_tables import SCHEMA as GUARD_SCHEMA
-from .guard_tables import TOKEN_MISSING
-from .tables import BEGIN, HAS_TABLES, LANE_INDEX, READ_FORMAT, SCHEMA, SCHEMA_LOCK, WRITE_FORMAT
+from ..common.errors import library, misconfigured, unavailable
+from ..common.server_url import place_of
+from ..common.sql_ledger import BatchRefused
+from .connector import Connector, NoHost, Unsuitable
+from .errors import (
+    CONNECT_REFUSED,
+    STATEMENT_GONE,
+    Cause,
+    cause_of,
+    next_step_for,
+    outcome_of,
+    session_survives,
+    sqlstate,
+)
+from .read_only import check_writable
+from .tables import BEGIN
+from .url import UnusableUrl
 
 _log = get_logger(__name__)
 
 ANSWER_MARGIN_S = 2.0
 """Added to the server's timeout. A server that has not responded by then is down or frozen."""
 
-_READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
-    FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
+_TRY_SETTING = "SELECT set_config($1, $2, true) <> '0' WHERE current_setting($1, true) IS NOT NULL"
 
 _END_STALLED = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE (datname, usename, application_name) = (current_database(), session_user, current_setting('application_name'))
         AND application_name LIKE 'fencepost %' AND state = 'active' AND wait_event = 'ClientRead'
         AND state_change < clock_timestamp() - interval '{idle_ms} ms'"""
-
-_LOCKED = "see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
-_NEXT_STEPS = {
-    "55P03": _LOCKED,
-    "57014": _LOCKED,
-    "42501": "GRANT that privilege to the role in the url",
-    "3F000": "create the schema, or correct search_path",
-    "42704": "if it is a parameter of the url, remove it: those of other drivers are taken for server settings",
-}
 
 COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
 """Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""
@@ -112,18 +112,20 @@ class Session:
 
 
 class PostgresConnection:
-    """Use it through ``transaction``, from one task at a time."""
+    """Use it through ``transaction``, from one task at a time. Resources and sources each have a subclass."""
 
-    def __init__(self, name: str, url: str, *, schema: str, lanes_ordered: bool, bounds: PostgresBounds) -> None:
+    def __init__(self, name: str, url: str, *, bounds: PostgresBounds, ca_file: Path | None) -> None:
         self._name = name
-        self._url = url
-        self._schema = schema.removeprefix("\ufeff")
-        self._lanes_ordered = lanes_ordered
+        self._connector = Connector(url, ca_file=ca_file, timeout_s=bounds.connect_ns / 1e9)
         self._bounds = bounds
         self._session: Session | None = None
         self._begin = BEGIN
         self._direct = True
         """False once there was any sign of a pooler."""
+        self._read_only_role = False
+        """The role is read-only by default, and each transaction overrides that."""
+        self._supported: dict[str, int] = {}
+        """Those of :meth:`_optional_settings` that the server has."""
         self._lock_timed_out = False
         self.place = place_of(url)
         """Where the database is, without the password."""
@@ -144,64 +146,76 @@ class PostgresConnection:
             return self._session
         self.drop()
         connection = await self._connect()
-        self._begin = f"{BEGIN};{self._local_settings(connection)}"
+        self._begin = self._begin_with()
         try:
-            await self._check_server(connection)
-            if self._lock_timed_out:
-                await self._end_stalled_sessions(connection)
-            await self._make_tables(connection)
+            with self._opening():
+                if self._lock_timed_out:
+                    await self._end_stalled_sessions(connection)
+                await self._prepare(connection)
         except BaseException:
             connection.terminate()
             raise
         self._session = Session(connection, direct=self._direct)
         return self._session
 
-    async def _connect(self) -> Any:
-        asyncpg = self._asyncpg
-        bounds = self._bounds
-        if is_malformed(self._url):
-            raise malformed(self._name)
-        try:
-            return await asyncpg.connect(
-                self._url,
-                timeout=bounds.connect_ns / 1e9,
-                command_timeout=bounds.statement_ns / 1e9 + ANSWER_MARGIN_S,
-                statement_cache_size=0,
-                server_settings={"application_name": f"fencepost {self._name}"},
-            )
-        except asyncpg.PostgresError as error:
-            if sqlstate(error) in CONNECT_REFUSED:
-                raise ConfigurationError(
-                    f"resource {self._name!r}: {self.place} refuses the connection: {error}",
-                    next_step=f"check url or url_env under [resources.{self._name}], and pg_hba.conf",
-                ) from error
-            raise self.unavailable(error, "does not accept connections") from error
-        except (OSError, asyncpg.InterfaceError) as error:
-            raise self.unavailable(error, "cannot be reached") from error
-        except (ValueError, OverflowError):
-            raise malformed(self._name) from None  # The driver's message may quote the password.
+    async def _prepare(self, connection: Any) -> None:
+        """Make a new asyncpg connection ready for use."""
 
-    def _local_settings(self, connection: Any, **overrides: str) -> str:
+    async def _connect(self) -> Any:
+        _ = self._asyncpg
+        timeout_s = self._bounds.statement_ns / 1e9 + ANSWER_MARGIN_S
+        try:
+            return await self._connector.connect(self._check_server, f"fencepost {self._name}", timeout_s)
+        except UnusableUrl as error:
+            fix = f"correct url or url_env under [resources.{self._name}]"
+            raise misconfigured(self._name, f"its url {error}", fix) from None
+        except NoHost as error:
+            failures = list(error.failures.values())
+            if len(failures) == 1:
+                raise self._not_connected(failures[0]) from failures[0]
+            # A host that answered knows more about the cause than one that did not.
+            telling = min(failures, key=lambda failure: isinstance(failure, OSError))
+            cause = self._not_connected(telling)
+            message = f"resource {self._name!r}: no host of {self.place} can be used: {error}"
+            raise type(cause)(message, next_step=cause.next_step, outcome=cause.outcome) from telling
+
+    def _not_connected(self, error: Exception) -> FencepostError:
+        if isinstance(error, Unsuitable):
+            return unavailable(self._name, f"{self.place} {error}", error.next_step)
+        if sqlstate(error) in CONNECT_REFUSED:
+            fix = f"check url or url_env under [resources.{self._name}], and pg_hba.conf"
+            return misconfigured(self._name, f"{self.place} refuses the connection: {error}", fix)
+        return self.unavailable(error, "does not accept connections" if sqlstate(error) else "cannot be reached")
+
+    def _begin_with(self, **overrides: str) -> str:
+        return f"{BEGIN}{' READ WRITE' if self._read_only_role else ''};{self._local_settings(**overrides)}"
+
+    def _optional_settings(self) -> dict[str, int]:
+        """Settings that depend on the server's operating system. Windows, for one, refuses the first with an error."""
+        return {
+            # Ends a running statement soon after a disconnect.
+            "client_connection_check_interval": 1000,
+            # Releases the fence if this process stops reading a large result.
+            "tcp_user_timeout": (self._bounds.statement_ns + self._bounds.idle_ns) // 1_000_000,
+            "tcp_keepalives_count": 3,
+        }
+
+    def _local_settings(self, **overrides: str) -> str:
         """SQL that overrides the defaults of the server, database and role until the transaction ends."""
         bounds = self._bounds
         settings = {
             "statement_timeout": bounds.statement_ns // 1_000_000,
             "lock_timeout": bounds.lock_ns // 1_000_000,
             "idle_in_transaction_session_timeout": bounds.idle_ns // 1_000_000,
-            # Releases the fence if this process stops reading a large result.
-            "tcp_user_timeout": (bounds.statement_ns + bounds.idle_ns) // 1_000_000,
             # Releases the fence if this machine freezes in the middle of a request.
             "tcp_keepalives_idle": max(1, bounds.idle_ns // 1_000_000_000),
             "tcp_keepalives_interval": 1,
-            "tcp_keepalives_count": 3,
+            **self._supported,
             "TimeZone": "'UTC'",
             "DateStyle": "'ISO'",
             "IntervalStyle": "'iso_8601'",
             **overrides,
         }
-        if connection.get_server_version() >= (14,):
-            # Ends a running statement soon after a disconnect.
-            settings["client_connection_check_interval"] = 1000
         # Commits must be durable, so synchronous_commit is raised to on, unless it is the stronger remote_apply.
         statements = [f"SET LOCAL {name} = {value}" for name, value in settings.items()]
         statements.append(
@@ -210,20 +224,30 @@ class PostgresConnection:
         )
         return ";".join(statements)
 
-    async def _check_server(self, connection: Any) -> None:
-        with self._opening():
-            await connection.execute("BEGIN")
-            row = await connection.fetchrow(
-                "SELECT pg_is_in_recovery() AS standby, current_setting('fsync') AS fsync, "
-                "current_setting('full_page_writes') AS full_page_writes, "
-                "current_setting('enable_seqscan') AS enable_seqscan, pg_backend_pid() AS pid"
-            )
-            await connection.execute("ROLLBACK")
-        if row["standby"]:
-            raise unavailable(
-                self._name,
-                f"{self.place} is a standby and does not accept writes",
-                "name the primary in its url, or all of them with target_session_attrs=primary",
+    async def _check_server(self, connection: Any, parameters: Mapping[str, str]) -> None:
+        """Learn what the server can do. Raises :class:`Unsuitable` if it must not be written to."""
+        await connection.execute("BEGIN")
+        may_override = parameters.get("target_session_attrs") != "read-write"
+        self._read_only_role, sees_server = await check_writable(connection, may_override=may_override)
+        row = await connection.fetchrow(
+            "SELECT current_setting('fsync') AS fsync, current_setting('full_page_writes') AS full_page_writes, "
+            "current_setting('enable_seqscan') AS enable_seqscan, pg_backend_pid() AS pid"
+        )
+        self._supported = {}
+        for name, value in self._optional_settings().items():
+            with contextlib.suppress(
+                self._asyncpg.InvalidParameterValueError, self._asyncpg.InsufficientPrivilegeError
+            ):
+                if await connection.fetchval(_TRY_SETTING, name, str(value)):
+                    self._supported[name] = value
+            await connection.execute("ROLLBACK AND CHAIN")
+        await connection.execute("ROLLBACK")
+        if not sees_server:
+            _log.warning(
+                "read_only_role",
+                resource=self._name,
+                reason="the role's read-only default is overridden, and would hide that of a retired server",
+                next_step="ALTER ROLE ... RESET default_transaction_read_only",
             )
         lacking = [name for name in ("fsync", "full_page_writes") if row[name] == "off"]
         shortfall = ""
@@ -241,39 +265,15 @@ class PostgresConnection:
         Between preparing a statement and executing it, a session counts as active, and no timeout ends it.
         """
         self._lock_timed_out = False
-        with self._opening(), contextlib.suppress(self._asyncpg.InsufficientPrivilegeError):
+        with contextlib.suppress(self._asyncpg.InsufficientPrivilegeError):
             await connection.execute(_END_STALLED.format(idle_ms=self._bounds.idle_ns // 1_000_000))
-
-    async def _make_tables(self, connection: Any) -> None:
-        with self._opening():
-            await connection.execute(f"{self._begin}; SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
-            if await connection.fetchval(HAS_TABLES):
-                check_format(self._name, self.place, await connection.fetchval(READ_FORMAT), GUARD_FORMAT)
-            else:
-                await connection.execute(SCHEMA + GUARD_SCHEMA + WRITE_FORMAT)
-            if self._lanes_ordered:
-                await connection.execute(LANE_INDEX)
-            if self._schema:
-                await self._run_schema(connection)
-            await connection.execute("COMMIT")
-
-    async def _run_schema(self, connection: Any) -> None:
-        try:
-            await connection.execute(self._schema)
-        except self._asyncpg.PostgresError as error:
-            if not sqlstate(error).startswith((TOKEN_MISSING, "22", "23", "42", "3F", "P0", "2B", "0A", "25")):
-                raise
-            raise schema_error(self._name, error, by_guard=sqlstate(error) == TOKEN_MISSING) from error
-        # The schema may have SET these, and effects depend on them.
-        formats = dict(await connection.fetch(_READ_TIME_FORMATS))
-        self._begin = f"{BEGIN};{self._local_settings(connection, **formats)}"
 
     @contextlib.contextmanager
     def _opening(self) -> Any:
         asyncpg = self._asyncpg
         try:
             yield
-        except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError) as error:
+        except (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError) as error:
             if sqlstate(error) == "42501":
                 raise ConfigurationError(
                     f"resource {self._name!r}: {self.place} denies a required privilege: {error}",
@@ -298,9 +298,15 @@ class PostgresConnection:
         committing = False
         try:
             await connection.execute(self._begin)
+            if self._read_only_role:
+                # The override would also apply if the server was retired since this connection was made.
+                await check_writable(connection.driver, may_override=True)
             yield connection
             committing = True
             await connection.execute(COMMIT)
+        except Unsuitable as error:
+            self.drop()
+            raise self._not_connected(error) from None
         except broken as error:
             self._direct &= sqlstate(error) != STATEMENT_GONE
             definite = session_survives(error)
@@ -333,7 +339,7 @@ class PostgresConnection:
         why = f": {str(error) or type(error).__name__}"
         return ResourceUnavailable(
             f"resource {self._name!r}: {self.place} {what}{why}{f' ({code})' if code else ''}",
-            next_step=_NEXT_STEPS.get(code, "check the server and the network"),
+            next_step=next_step_for(error),
             outcome=outcome,
         )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from enum import Enum, auto
 
 from ...raft.ports import AttemptOutcome
@@ -14,7 +15,7 @@ class Cause(Enum):
     CONTENTION = auto()
     """A lock conflict, timeout or exceeded limit: not applied, and retryable."""
     MISSING = auto()
-    """A missing table, column or privilege."""
+    """A missing table, column, privilege or replica identity."""
     STATEMENT = auto()
     """The SQL is wrong: it can never work."""
     SERVER = auto()
@@ -72,6 +73,25 @@ STATEMENT_GONE = "26000"
 CONNECT_REFUSED = frozenset({"28000", "28P01", "3D000", "42501"})
 """Wrong user, password or database."""
 
+_LOCKED = "see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
+_ALTERED = "compare the table with the one that fencepost creates: it was altered, or another one has its name"
+_NEXT_STEPS = {
+    "55P03": _LOCKED,
+    "57014": _LOCKED,
+    "25006": "the database has become read-only: turn that off, or name the new primary in the url",
+    "42501": "GRANT that privilege to the role in the url",
+    "3F000": "create the schema, or correct search_path",
+    "42704": "if it is a parameter of the url, remove it: those of other drivers are taken for server settings",
+    "42P07": "move that table out of the schema fencepost, which is reserved for the ledger",
+    "22P05": "the database's encoding lacks a character; use names that it has, or a UTF8 database",
+    "53100": "free some space on the server's disk",
+    "53300": "raise max_connections or the role's connection limit, or close other connections",
+    "42": _ALTERED,
+    "23": "a constraint that was added to the table refuses fencepost's statement; relax it",
+    "P0": "a trigger on the table refuses fencepost's statement; exempt the role in the url",
+}
+"""By SQLSTATE, or by its class."""
+
 
 def sqlstate(error: BaseException) -> str:
     """The error's SQLSTATE; empty if it did not come from the server."""
@@ -81,6 +101,24 @@ def sqlstate(error: BaseException) -> str:
 def session_survives(error: BaseException) -> bool:
     """Whether the server reported the error and kept the session. The transaction is then certainly not committed."""
     return getattr(error, "severity_en", None) == "ERROR"
+
+
+def lacks_replica_identity(error: BaseException) -> bool:
+    return getattr(error, "server_source_function", None) == "CheckCmdReplicaIdentity"
+
+
+def next_step_for(error: BaseException) -> str:
+    """What to do about an error that is not an attempt's fault."""
+    code = sqlstate(error)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return "set ca_file to the authority that signed the server's certificate, and use a host that it names"
+    if lacks_replica_identity(error):
+        return "the table is in a publication: give it a primary key, or REPLICA IDENTITY FULL"
+    if step := _NEXT_STEPS.get(code) or _NEXT_STEPS.get(code[:2]):
+        return step
+    if code and code[:2] not in ("08", "57"):
+        return "the server was reached and reported this itself; its log has the details"
+    return "check the server and the network"
 
 
 def cause_of(error: BaseException) -> Cause:
@@ -96,7 +134,7 @@ def cause_of(error: BaseException) -> Cause:
     by_value = not in_sql and getattr(error, "server_source_function", None) in _VALUE_REFUSED
     if by_value and code[:2] == "42" and code not in _MISSING - {"42501"}:
         return Cause.ATTEMPT
-    if code in _MISSING:
+    if code in _MISSING or lacks_replica_identity(error):
         return Cause.MISSING
     if code[:2] in _SERVER_CLASSES:
         if code in _SERVER or not session_survives(error):

@@ -25,6 +25,7 @@ from .guard_tables import (
     FOLD,
     FORMAT,
     HAS_GUARDS,
+    PATIENCE_MS,
     QUOTE,
     READ_COUNTS,
     READ_MODE,
@@ -39,8 +40,6 @@ from .tables import SCHEMA_LOCK
 
 FOLD_AT = 1_000
 """A batch aggregates the counted statements once there are this many. A claim always does."""
-PATIENCE_MS = 500
-"""The lock timeout for restoring a guard. It is below ``deadlock_timeout``, so no other transaction is aborted."""
 _NAME_BYTES_MAX = 63
 
 _log = get_logger(__name__)

@@ -16,6 +16,9 @@ TOKEN_MISSING = "FP001"
 STALE = "FP002"
 """SQLSTATEs of refusals, in an unassigned class."""
 
+PATIENCE_MS = 500
+"""The lock timeout for repairs that can wait. It is below ``deadlock_timeout``, so no other transaction is aborted."""
+
 WRITERS_MAX = 1_000
 """Distinct writers per resource. Further ones are counted without their application name."""
 FOLDED_AT_ONCE = 10_000
@@ -41,6 +44,7 @@ CREATE TABLE fencepost.unfenced (
     low boolean NOT NULL,
     written_ns bigint NOT NULL
 );
+ALTER TABLE fencepost.unfenced REPLICA IDENTITY FULL;
 CREATE INDEX unfenced_by_resource ON fencepost.unfenced (resource);
 -- What these add up to, once the holder of the fence has taken them away.
 CREATE TABLE fencepost.writers (

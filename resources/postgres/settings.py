@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from ...raft.ports import Guarantee, Resource
+from ..common.errors import misconfigured
 from ..common.ledger import Ledger
-from ..common.settings import DURATION, SQL, choice, count, format_duration, setting
+from ..common.server_url import is_malformed
+from ..common.settings import DURATION, PATH, SQL, choice, count, format_duration, setting
 from ..common.shared_settings import ServerSettings, less_than_a_batch
 from .adapter import PostgresBounds, PostgresResource
 from .audit import read_ledger
 from .effect import PostgresEffect, Statement
 from .tables import Dedupe
+from .tls import ssl_mode
+from .url import SCHEMES, UnusableUrl, parse
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,9 +28,12 @@ class Settings(ServerSettings):
     guarantee = Guarantee.FENCED
     compared = ("schema", "dedupe")
     library = "asyncpg"
-    schemes = ("postgresql", "postgres")
+    schemes = SCHEMES
     example_url = "postgresql://user@host:5432/database"
 
+    ca_file: Path | None = setting(
+        "ca_file", PATH, "PEM file of the authorities that may sign the server's certificate", default=None
+    )
     schema: str = setting(
         "schema", SQL, "SQL run in one transaction at every connection; must be harmless to repeat", default=""
     )
@@ -62,6 +70,7 @@ class Settings(ServerSettings):
             dedupe=Dedupe(self.dedupe),
             lane_results=self.lane_results,
             batch_limit=self.batch_limit,
+            ca_file=self.ca_file,
             bounds=PostgresBounds(
                 connect_ns=self.connect_timeout_ns,
                 statement_ns=self.statement_timeout_ns,
@@ -70,8 +79,26 @@ class Settings(ServerSettings):
             ),
         )
 
+    def address(self, environment: Mapping[str, str]) -> str:
+        url = super().address(environment)
+        if why := self._unusable(url):
+            where = self.url_env or f"url under [resources.{self.name}]"
+            raise misconfigured(self.name, f"its url {why}", f"correct {where}")
+        return url
+
+    def _unusable(self, url: str) -> str:
+        try:
+            parameters = parse(url)
+            if "sslmode" in parameters:  # Otherwise it may come from the environment where the node runs.
+                ssl_mode(parameters, self.ca_file)
+        except UnusableUrl as error:
+            return str(error)
+        return ""
+
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield from super().validate(table)
+        if not is_malformed(self.url) and (why := self._unusable(self.url)):
+            yield "url", why
         if self.lock_timeout_ns <= self.idle_timeout_ns:
             idle, lock = format_duration(self.idle_timeout_ns), format_duration(self.lock_timeout_ns)
             why = "a new leader would give up waiting before the server ends a frozen one"
@@ -85,4 +112,4 @@ class Settings(ServerSettings):
         return Statement(self.name, name, effect.sql)
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(self.address(environment))
+        return await read_ledger(self.address(environment), self.ca_file)

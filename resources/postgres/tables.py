@@ -22,8 +22,11 @@ SCHEMA_LOCK = 0x66656E6365
 """Serialises table creation: nodes start together, and IF NOT EXISTS is not safe against races."""
 
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
+TABLES = ("fence", "claims", "operations", "lanes", "refusals", "format", "modes", "unfenced", "writers")
+"""Those of :data:`SCHEMA` and of the guards."""
 SCHEMA = """
-CREATE SCHEMA IF NOT EXISTS fencepost;
+-- IF NOT EXISTS would need the CREATE privilege on the database even if an administrator has made the schema.
+DO $$ BEGIN IF to_regnamespace('fencepost') IS NULL THEN CREATE SCHEMA fencepost; END IF; END $$;
 CREATE TABLE fencepost.fence (
     resource text PRIMARY KEY,
     cluster text NOT NULL,
@@ -85,10 +88,16 @@ CREATE TABLE fencepost.refusals (
     reason text NOT NULL
 );
 CREATE TABLE fencepost.format (version integer NOT NULL);
+ALTER TABLE fencepost.format REPLICA IDENTITY FULL;
 """
-LANE_INDEX = """CREATE INDEX IF NOT EXISTS operations_by_lane
-    ON fencepost.operations (resource, lane, accepted) WHERE lane <> ''"""
-"""Created only when an ``ordered-lane`` resource needs it."""
+LANE_INDEX = """DO $$ BEGIN IF to_regclass('fencepost.operations_by_lane') IS NULL THEN
+    CREATE INDEX operations_by_lane ON fencepost.operations (resource, lane, accepted) WHERE lane <> '';
+END IF; END $$"""
+"""Created only when an ``ordered-lane`` resource needs it. IF NOT EXISTS would need to own and lock the table."""
+
+READ_WITHOUT_IDENTITY = """SELECT relname FROM pg_class
+    WHERE relnamespace = 'fencepost'::regnamespace AND relname IN ('format', 'unfenced') AND relreplident = 'd'"""
+"""Tables without a primary key, as versions up to 0.2 made them. Rows cannot be deleted once they are published."""
 
 READ_FORMAT = "SELECT max(version) FROM fencepost.format"
 WRITE_FORMAT = f"INSERT INTO fencepost.format VALUES ({SCHEMA_VERSION})"
@@ -97,7 +106,7 @@ REFUSALS_KEPT = 10_000
 
 # READ COMMITTED overrides the server's default: each statement after the lock must see what the
 # lock's last holder committed. A snapshot taken before the wait would not show its dedupe rows.
-BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
+BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
 # The ledger outgrows its statistics, and the planner would scan it in every batch until the next ANALYZE.
 # So locking the fence disables sequential scans, and the lookup restores the setting for the effects.

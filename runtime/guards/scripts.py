@@ -11,13 +11,19 @@ REFUSAL = re.compile(r"(?:STALE_LEADER|WRONG_CLUSTER) the fence is at (\d+)\.(\d
 AUTOCOMMIT = "the guard needs an explicit transaction"
 IDLE_TIMEOUT_S = 10
 
-POSTGRES_INSTALLED = "SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = 'fencepost_scopes'"
+POSTGRES_INSTALLED = """SELECT 1 FROM pg_catalog.pg_proc JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
+    WHERE proname = 'guard' AND nspname = 'fencepost_scopes'"""
 
 # Not the ledger's schema: that belongs to the nodes' role, which need not be the application's.
 POSTGRES = rf"""-- BEGIN; SELECT fencepost_scopes.guard(cluster, scope, token); your statements; COMMIT;
 -- Other roles need: GRANT USAGE ON SCHEMA fencepost_scopes TO role;
 DO $install$ BEGIN
-CREATE SCHEMA fencepost_scopes;
+-- An administrator may have made the schema, for a role that cannot.
+IF to_regnamespace('fencepost_scopes') IS NULL THEN
+    CREATE SCHEMA fencepost_scopes;
+ELSIF to_regclass('fencepost_scopes.fence') IS NOT NULL THEN
+    RAISE duplicate_table;
+END IF;
 CREATE TABLE fencepost_scopes.fence (
     scope text PRIMARY KEY,
     cluster text NOT NULL,
@@ -75,7 +81,7 @@ BEGIN
     INSERT INTO fencepost_scopes.calls DEFAULT VALUES RETURNING ctid INTO call_row;
     DELETE FROM fencepost_scopes.calls WHERE ctid = call_row;
 END $guard$;
-EXCEPTION WHEN duplicate_schema OR unique_violation THEN
+EXCEPTION WHEN duplicate_schema OR duplicate_table OR duplicate_object OR unique_violation THEN
     -- Already installed. Locking a table refreshes this session's catalog cache.
     PERFORM FROM pg_catalog.pg_proc LIMIT 1;
 END $install$;"""

@@ -7,6 +7,7 @@ interrupted, repeated, or executed by two relays.
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Collection, Coroutine, Hashable
 from contextlib import suppress
@@ -28,6 +29,7 @@ _LOG = get_logger("fencepost.sources")
 RETRY_S = 0.5
 SURVEY_S = 1.0
 UNDELETED_MAX = 100_000
+_UNDECODED = re.compile(r"[\udc80-\udcff]")
 _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 
@@ -131,10 +133,10 @@ class Relay:
             payload = values.encode(values.parse(row.payload, unique_keys=True))
             command = Command(row.operation_id, row.resource, row.effect, row.lane, payload)
             check_command(command)
-        except values.InvalidValue as error:
-            return CommandInvalid(f"invalid payload: {error}")
-        except CommandInvalid as error:
-            return error
+        except (values.InvalidValue, CommandInvalid) as error:
+            if any(isinstance(cell, str) and _UNDECODED.search(cell) for cell in row):
+                return CommandInvalid("its text cannot be converted to UTF-8; check the encoding that the writer uses")
+            return error if isinstance(error, CommandInvalid) else CommandInvalid(f"invalid payload: {error}")
         if scope(row.resource, row.effect) not in self._effects:
             return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
         return Submission(command, encode(command))

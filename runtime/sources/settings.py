@@ -50,15 +50,18 @@ class PostgresSource(SourceSettings):
 
     url: str = setting("url", TEXT, "the server's URL, without a password", default="")
     url_env: str = setting("url_env", VARIABLE, "the environment variable that holds a URL with a password", default="")
+    ca_file: Path | None = setting(
+        "ca_file", PATH, "PEM file of the authorities that may sign the server's certificate", default=None
+    )
     notify: bool = setting("notify", BOOL, "have writers wake an idle relay with NOTIFY", default=True)
 
     def _server(self) -> ServerSettings:
         from ...resources.postgres.settings import Settings
 
-        return Settings(name=self.name, url=self.url, url_env=self.url_env)
+        return Settings(name=self.name, url=self.url, url_env=self.url_env, ca_file=self.ca_file)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        return ServerSettings.validate(self._server(), table)
+        return self._server().validate(table)
 
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
         from .postgres import PostgresTable
@@ -66,7 +69,9 @@ class PostgresSource(SourceSettings):
         with as_source(self.name):
             url = self._server().address(environment)
             library(self.name, self.kind, "asyncpg")
-        return partial(PostgresTable, self.name, url, poll_s=self.poll_ns / SECOND, notify=self.notify)
+        return partial(
+            PostgresTable, self.name, url, poll_s=self.poll_ns / SECOND, notify=self.notify, ca_file=self.ca_file
+        )
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ...raft.core.errors import ResourceUnavailable
+from ...raft.core.errors import ConfigurationError, ResourceUnavailable
 from ...resources.sqlite.connection import SqliteConnection, primary_code
 from .table import (
     BATCH_BYTES,
@@ -24,15 +24,16 @@ from .table import (
     CLAIM,
     OWNER_COLUMNS,
     READ_OWNER,
-    READ_REFUSED,
     TEXT_BYTES_MAX,
     UNDEFINED,
+    Location,
     Owner,
     Row,
     Survey,
     decode_text,
     not_initialised,
     poll_delay_s,
+    read_refused,
 )
 
 T = TypeVar("T")
@@ -73,6 +74,7 @@ _READ = f"{_SELECT} WHERE id > :after AND {_READY} ORDER BY id LIMIT {BATCH_ROWS
 _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
+_READ_REFUSED = read_refused("{}")
 _SURVEY = f"""SELECT count(*), coalesce(max((julianday() - julianday(min(created_at))) * 86400, 0), 0), count(error),
     (SELECT id FROM fencepost_outbox o WHERE {_READY} ORDER BY id LIMIT 1) FROM fencepost_outbox"""
 
@@ -106,13 +108,16 @@ class SqliteTable:
 
         return await asyncio.wrap_future(self._thread.submit(run))
 
-    async def create(self) -> None:
+    async def create(self, schema: str = "") -> Location:
         def work(database: sqlite3.Connection) -> None:
             for statement in SCHEMA.split(";\n"):
                 database.execute(statement)
 
+        if schema:
+            raise ConfigurationError(f"source {self._name!r}: SQLite has no schemas", next_step="omit --schema")
         self._connection = self._connect(busy_timeout_ms=_CREATE_TIMEOUT_MS)
         await self._transact(work, write=True, create=True)
+        return Location("fencepost_outbox")
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         def work(database: sqlite3.Connection) -> None:
@@ -175,7 +180,7 @@ class SqliteTable:
                 _SURVEY, {"paused": json.dumps(list(paused))}
             ).fetchone()
             return Survey(
-                backlog, oldest_s, refused, first, database.execute(READ_REFUSED).fetchall() if refused else []
+                backlog, oldest_s, refused, first, database.execute(_READ_REFUSED).fetchall() if refused else []
             )
 
         return await self._transact(work, write=False)

@@ -25,8 +25,8 @@ READ_OWNER = "SELECT cluster, incarnation, term FROM fencepost_source"
 CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VALUES (1, $1, $2, $3)
     ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
     WHERE s.cluster = $1 AND (s.incarnation, s.term) < ($2, $3)"""
-READ_REFUSED = f"""SELECT id, substr(operation_id, 1, 256), substr(resource, 1, 128), substr(lane, 1, 512),
-    substr(error, 1, 1000) FROM fencepost_outbox WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"""
+REFUSED_COLUMNS = {"operation_id": 256, "resource": 128, "lane": 512, "error": 1000}
+"""What is shown of a refused row after its id, with the maximum length."""
 
 
 class Owner(NamedTuple):
@@ -58,6 +58,13 @@ class Row(NamedTuple):
     """None if it is longer than ``TEXT_BYTES_MAX``."""
 
 
+class Location(NamedTuple):
+    table: str
+    """The table's name, with its schema if it has one."""
+    skipped_schema: str = ""
+    """The first schema of the search path, if the table was found in a later one."""
+
+
 class Survey(NamedTuple):
     backlog: int
     oldest_s: float
@@ -76,6 +83,13 @@ def decode_text(data: bytes) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 
+def read_refused(text: str) -> str:
+    """The query for the first refused rows. ``text`` is a format that wraps each column."""
+    columns = (text.format(f"substr(CAST({name} AS text), 1, {length})") for name, length in REFUSED_COLUMNS.items())
+    return f"""SELECT id, {", ".join(columns)} FROM fencepost_outbox
+        WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"""
+
+
 def not_initialised(name: str, why: object) -> ConfigurationError:
     return ConfigurationError(f"source {name!r}: {why}", next_step=f"fencepost source init {name} --config FILE")
 
@@ -89,7 +103,8 @@ class Table(Protocol):
 
     poll_s: float
 
-    async def create(self) -> None: ...
+    async def create(self, schema: str = "") -> Location:
+        """Create the tables unless they exist: in ``schema`` if it is given, otherwise wherever the source looks."""
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         """Raise the fence, and clear the errors of rows that were refused for lack of one of ``effects``."""

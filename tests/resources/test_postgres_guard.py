@@ -13,8 +13,8 @@ from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
 from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
-from fencepost.resources.postgres import connection as postgres_connection
 from fencepost.resources.postgres import guard as postgres_guard
+from fencepost.resources.postgres import ledger_connection as postgres_connection
 from fencepost.resources.postgres.adapter import Dedupe, PostgresBounds, PostgresResource
 from fencepost.resources.postgres.tables import SCHEMA as FIRST_SCHEMA
 from fencepost.resources.postgres.tables import WRITE_FORMAT

@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 
 from fencepost.resources.common.modes import check_step
-from fencepost.resources.postgres import connection as postgres_connection
 from fencepost.resources.postgres import guard as postgres_guard
+from fencepost.resources.postgres import ledger_connection as postgres_connection
 from fencepost.resources.postgres import tables
 from fencepost.resources.postgres.adapter import Dedupe, PostgresResource
 from fencepost.resources.postgres.guard import Guard

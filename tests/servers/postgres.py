@@ -14,6 +14,7 @@ import pytest
 
 from fencepost.jepsen.cluster import servers
 
+from ..waiting import eventually
 from .program import require, running, shared
 
 
@@ -62,6 +63,37 @@ def run_aside(work: Any) -> Any:
     """Run a coroutine to its end on another thread."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(asyncio.run, work).result()
+
+
+@contextmanager
+def login_role(server: PostgresServer, name: str, attributes: str = "") -> Iterator[str]:
+    """The URL of a new role, which is dropped afterwards with all that it owns."""
+    server.query(f"CREATE ROLE {name} LOGIN {attributes}; GRANT USAGE ON SCHEMA public TO {name}")
+    try:
+        yield server.url.replace("owner@", f"{name}@")
+    finally:
+        server.query(f"DROP OWNED BY {name} CASCADE; DROP ROLE {name}")
+
+
+@contextmanager
+def read_only(server: PostgresServer, target: str) -> Iterator[None]:
+    """Make ``target``, such as ``SYSTEM`` or ``ROLE owner``, read-only by default. Nothing, if it is empty."""
+    url = f"{server.url}?default_transaction_read_only=off"
+
+    def alter(action: str) -> None:
+        if not target:
+            return
+        run_aside(_query(url, f"ALTER {target} {action}", ()))
+        if target == "SYSTEM":
+            # The postmaster signals every session before it starts another one with the new configuration.
+            [(loaded, _)] = server.query("SELECT pg_conf_load_time(), pg_reload_conf()")
+            eventually(lambda: server.query("SELECT pg_conf_load_time()")[0][0] > loaded, within_s=60, what="a reload")
+
+    alter("SET default_transaction_read_only = on")
+    try:
+        yield
+    finally:
+        alter("RESET default_transaction_read_only")
 
 
 class PgBouncer(servers.Server):

@@ -1,0 +1,82 @@
+"""The connection of a resource, which creates or upgrades the ledger and executes the user's ``schema``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from ...raft.logs import get_logger
+from ..common.errors import misconfigured
+from ..common.sql_ledger import check_format, schema_error
+from . import tables
+from .connection import PostgresBounds, PostgresConnection, Session
+from .errors import sqlstate
+from .guard_tables import FORMAT as GUARD_FORMAT
+from .guard_tables import PATIENCE_MS, TOKEN_MISSING
+from .guard_tables import SCHEMA as GUARD_SCHEMA
+from .search_path import HIDE_LEDGER, uses_misplaced_tables
+
+_log = get_logger(__name__)
+
+_READ_TIME_FORMATS = """SELECT name, quote_literal(current_setting(name))
+    FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle']) AS name"""
+
+
+class LedgerConnection(PostgresConnection):
+    def __init__(
+        self,
+        name: str,
+        url: str,
+        *,
+        schema: str,
+        statements: Iterable[str],
+        lanes_ordered: bool,
+        bounds: PostgresBounds,
+        ca_file: Path | None,
+    ) -> None:
+        super().__init__(name, url, bounds=bounds, ca_file=ca_file)
+        self._schema = schema.removeprefix("\ufeff")
+        self._user_sql = "\n".join((self._schema, *statements))
+        self._lanes_ordered = lanes_ordered
+
+    async def _prepare(self, connection: Any) -> None:
+        await connection.execute(f"{self._begin}; SELECT pg_advisory_xact_lock({tables.SCHEMA_LOCK})")
+        if await connection.fetchval(tables.HAS_TABLES):
+            check_format(self._name, self.place, await connection.fetchval(tables.READ_FORMAT), GUARD_FORMAT)
+            await self._add_replica_identities(Session(connection, direct=False))
+        else:
+            await connection.execute(tables.SCHEMA + GUARD_SCHEMA + tables.WRITE_FORMAT)
+        if self._lanes_ordered:
+            await connection.execute(tables.LANE_INDEX)
+        misplaced = await uses_misplaced_tables(connection, self._name, self._user_sql, warn=True)
+        hide_ledger = "" if misplaced else f";{HIDE_LEDGER}"
+        if self._schema:
+            await self._run_schema(connection, hide_ledger)
+            # The schema may have SET these, and effects depend on them.
+            self._begin = self._begin_with(**dict(await connection.fetch(_READ_TIME_FORMATS)))
+            if await uses_misplaced_tables(connection, self._name, self._user_sql, warn=False) and not misplaced:
+                why = "its schema sets a search_path that puts its tables into the ledger's schema"
+                raise misconfigured(self._name, why, 'remove fencepost and "$user" from that search_path')
+        self._begin += hide_ledger
+        await connection.execute("COMMIT")
+
+    async def _add_replica_identities(self, session: Session) -> None:
+        """Only a publication needs them, so a table that is busy or not the role's own is left for the next time."""
+        for (table,) in await session.fetch(tables.READ_WITHOUT_IDENTITY):
+            alter = f"ALTER TABLE fencepost.{table} REPLICA IDENTITY FULL"
+            restore = f"SET LOCAL lock_timeout = {self._bounds.lock_ns // 1_000_000}"
+            if error := await session.apart(
+                session.execute, f"SET LOCAL lock_timeout = {PATIENCE_MS};{alter};{restore}"
+            ):
+                _log.warning("replica_identity_missing", resource=self._name, reason=str(error), next_step=alter)
+
+    async def _run_schema(self, connection: Any, hide_ledger: str) -> None:
+        try:
+            if hide_ledger:
+                await connection.execute(hide_ledger)
+            await connection.execute(self._schema)
+        except self._asyncpg.PostgresError as error:
+            if not sqlstate(error).startswith((TOKEN_MISSING, "22", "23", "42", "3F", "P0", "2B", "0A", "25")):
+                raise
+            raise schema_error(self._name, error, by_guard=sqlstate(error) == TOKEN_MISSING) from error

@@ -1,0 +1,58 @@
+"""Keeps the ledger's schema out of the way of the user's SQL.
+
+The default ``search_path`` starts with ``"$user"``. For a role named ``fencepost`` that is the ledger's schema, so the
+user's tables would be created there, and a name such as ``operations`` would mean the ledger's table. The ledger's own
+statements always name their schema.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from ...raft.logs import get_logger
+from ..common.errors import misconfigured
+from .tables import TABLES
+
+_log = get_logger(__name__)
+
+_ON_PATH = "'fencepost' = ANY(current_schemas(false))"
+
+HIDE_LEDGER = f"""SELECT set_config('search_path', array_to_string(ARRAY(
+        SELECT entry FROM unnest(string_to_array(current_setting('search_path'), ',')) AS entry
+        WHERE replace(lower(btrim(entry, ' "')), '$user', current_user) <> 'fencepost'
+    ), ','), true) WHERE {_ON_PATH}"""
+"""Lasts until the transaction ends. It edits the setting, because ``current_schemas`` omits schemas not yet created."""
+
+_READ_MISPLACED = f"""SELECT relname AS name, format('fencepost.%I', relname) AS place,
+        {_ON_PATH} AS on_path, (
+            SELECT format('%I.%I', schema, stored.relname) FROM unnest(current_schemas(false)) AS schema
+            WHERE schema <> 'fencepost' AND to_regclass(format('%I.%I', schema, stored.relname)) IS NOT NULL LIMIT 1
+        ) AS twin
+    FROM pg_class AS stored WHERE relnamespace = 'fencepost'::regnamespace AND relkind IN ('r', 'p', 'v', 'm', 'f')
+        AND relname <> ALL($1::name[]) AND relname NOT IN ('fencepost_outbox', 'fencepost_source') ORDER BY relname"""
+
+
+async def uses_misplaced_tables(connection: Any, resource: str, sql: str, *, warn: bool) -> bool:
+    """Whether ``sql`` finds tables of the user's in the ledger's schema, where versions up to 0.2 created them.
+
+    Hiding the schema would then split their rows between two tables, so it has to stay on the path. If that leaves a
+    name ambiguous, only the user can tell which table is meant, and this raises :class:`ConfigurationError`.
+    """
+
+    def mentioned(name: str) -> bool:
+        return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", sql, re.IGNORECASE) is not None
+
+    misplaced = await connection.fetch(_READ_MISPLACED, TABLES)
+    used = [table for table in misplaced if table["on_path"] and mentioned(table["name"])]
+    move = "move each to the application's schema (ALTER TABLE ... SET SCHEMA), or copy its rows there and drop it"
+    ambiguous = [f"{table['name']} could also mean {table['twin']}" for table in used if table["twin"]]
+    ambiguous += [f"{name} could mean a table of the ledger" for name in TABLES if used and mentioned(name)]
+    if ambiguous:
+        places = ", ".join(table["place"] for table in used)
+        why = f"its rows are in {places}, because search_path includes the ledger's schema, and {ambiguous[0]}"
+        raise misconfigured(resource, f"{why}; {move}", "commands wait until then")
+    if misplaced and warn:
+        places = ", ".join(table["place"] for table in misplaced)
+        _log.warning("tables_in_ledger_schema", resource=resource, rows_are_in=places, next_step=move)
+    return bool(used)

@@ -1,0 +1,102 @@
+"""TLS to a PostgreSQL server, from libpq's parameters (manual, SSL Support).
+
+asyncpg can build the context itself, but it fails if the home directory is closed, as it is under the systemd unit,
+and it does not know ``sslrootcert=system``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import ssl
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from .url import UnusableUrl
+
+_OPTIONAL = ("disable", "allow", "prefer")
+
+
+class _Context(ssl.SSLContext):
+    host = ""
+    """The name that the certificate must have. With ``hostaddr``, the driver knows only the address."""
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        if self.host:
+            options["server_hostname"] = self.host
+        return super().wrap_bio(*arguments, **options)
+
+
+def ssl_mode(parameters: Mapping[str, str], ca_file: Path | None) -> str:
+    """Raises :class:`UnusableUrl` if the mode would bypass something else that was asked for."""
+    system = ca_file is None and parameters.get("sslrootcert") == "system"
+    mode = parameters.get("sslmode", "verify-full" if system or ca_file else "prefer")
+    if system and mode != "verify-full":
+        # Anyone can get a certificate from a public authority, so only the name in it proves something.
+        raise UnusableUrl(f"has sslrootcert=system, which needs sslmode=verify-full instead of {mode}")
+    if mode in _OPTIONAL and (ca_file or parameters.get("sslnegotiation") == "direct"):
+        needs = "ca_file" if ca_file else "sslnegotiation=direct"
+        raise UnusableUrl(f"has sslmode={mode}, which allows plain connections, but {needs} needs TLS")
+    return mode
+
+
+def transports(parameters: Mapping[str, str], ca_file: Path | None, host: str) -> list[ssl.SSLContext | bool]:
+    """The values of asyncpg's ``ssl`` to try, in order. It reads files, and raises :class:`UnusableUrl`."""
+    mode = ssl_mode(parameters, ca_file)
+    if mode == "disable" or host.startswith("/"):
+        return [False]
+    context = _Context(ssl.PROTOCOL_TLS_CLIENT)
+    context.host = host
+    context.check_hostname = mode == "verify-full"
+    context.set_alpn_protocols(["postgresql"])
+    context.minimum_version = _version(parameters.get("ssl_min_protocol_version", "TLSv1.2"))
+    if highest := parameters.get("ssl_max_protocol_version"):
+        context.maximum_version = _version(highest)
+    root = str(ca_file or parameters.get("sslrootcert") or _in_home("root.crt"))
+    if root and mode not in _OPTIONAL:
+        _trust(context, parameters, root, "ca_file" if ca_file else "sslrootcert")
+    elif mode.startswith("verify"):
+        raise UnusableUrl(f"has sslmode={mode} and no authority to trust: set ca_file, or add sslrootcert=system")
+    else:
+        context.verify_mode = ssl.CERT_NONE
+    certificate = parameters.get("sslcert") or _in_home("postgresql.crt")
+    if certificate and parameters.get("sslcertmode") != "disable":
+        key = parameters.get("sslkey") or _in_home("postgresql.key") or certificate
+        with _loading(f"sslcert {certificate} with sslkey {key}"):
+            context.load_cert_chain(certificate, key, lambda: parameters.get("sslpassword", ""))
+    if mode == "allow":
+        return [False, context]
+    return [context, False] if mode == "prefer" else [context]
+
+
+def _trust(context: ssl.SSLContext, parameters: Mapping[str, str], root: str, setting: str) -> None:
+    with _loading(f"{setting} {root}"):
+        if root == "system":
+            context.load_default_certs()
+        else:
+            context.load_verify_locations(root)
+    folder = parameters.get("sslcrldir")
+    revoked = parameters.get("sslcrl") or (None if folder else _in_home("root.crl"))
+    if revoked or folder:
+        with _loading(f"sslcrl {revoked}"):
+            context.load_verify_locations(revoked or None, folder)
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+
+
+def _version(name: str) -> ssl.TLSVersion:
+    return ssl.TLSVersion[name.replace(".", "_")]
+
+
+def _in_home(name: str) -> str:
+    """The path of one of libpq's default files. Empty if it is missing, or its directory is closed."""
+    path = os.path.expanduser(f"~/.postgresql/{name}")
+    return path if os.path.isfile(path) else ""
+
+
+@contextlib.contextmanager
+def _loading(what: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise UnusableUrl(f"needs {what}, which cannot be loaded: {error.strerror}") from None

@@ -1,0 +1,161 @@
+"""Reads a PostgreSQL URL as libpq does (manual, Connection Strings and Parameter Key Words).
+
+asyncpg knows only some of libpq's parameters, and sends the others to the server as settings. Here each one is
+applied, has no effect that matters, or is refused by name. One that protects the connection is never dropped.
+"""
+
+from __future__ import annotations
+
+import configparser
+import os
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+from urllib.parse import unquote, unquote_plus, urlsplit
+
+from ..common.server_url import MALFORMED, is_malformed
+
+_SQLALCHEMY_DRIVERS = ("asyncpg", "pg8000", "psycopg", "psycopg_async", "psycopg2", "psycopg2cffi")
+SCHEMES = ("postgresql", "postgres", *(f"postgresql+{driver}" for driver in _SQLALCHEMY_DRIVERS))
+
+_ANY, _INTEGER, _TLS_VERSION = "(?s).*", "-?[0-9]{1,9}", r"TLSv1(\.[123])?"
+_SUPPORTED = {
+    **dict.fromkeys(("host", "hostaddr", "port", "user", "password", "passfile", "dbname", "service"), _ANY),
+    **dict.fromkeys(("sslrootcert", "sslcrl", "sslcrldir", "sslcert", "sslkey", "sslpassword", "krbsrvname"), _ANY),
+    **dict.fromkeys(("connect_timeout", "tcp_user_timeout", "keepalives"), _INTEGER),
+    **dict.fromkeys(("keepalives_idle", "keepalives_interval", "keepalives_count"), _INTEGER),
+    **dict.fromkeys(("ssl_min_protocol_version", "ssl_max_protocol_version"), _TLS_VERSION),
+    "sslmode": "disable|allow|prefer|require|verify-ca|verify-full",
+    "sslnegotiation": "postgres|direct",
+    "sslcertmode": "disable|allow",
+    "gsslib": "gssapi|sspi",
+    "target_session_attrs": "any|primary|read-write|prefer-standby",
+    "load_balance_hosts": "disable|random",
+    # The rest need no action with these values. The last one is SQLAlchemy's.
+    "channel_binding": "disable|prefer",
+    "gssencmode": "disable|prefer",
+    "gssdelegation": "0",
+    "sslsni": "1",
+    "replication": "0|false|off|no",
+    "min_protocol_version": "3.0",
+    **dict.fromkeys(("max_protocol_version", "sslcompression", "sslkeylogfile", "client_encoding"), _ANY),
+    **dict.fromkeys(("application_name", "fallback_application_name", "prepared_statement_cache_size"), _ANY),
+}
+"""The client's parameters, each with a pattern for the values that can be honoured."""
+_UNSUPPORTED = re.compile(r"require_auth|requirepeer|scram_\w+_key|oauth_\w+")
+_AUTHENTICATE_THE_SERVER = ("channel_binding", "gssencmode", "require_auth")
+_SSL_SWITCH = {"true": "require", "1": "require", "false": "disable", "0": "prefer"}
+_VARIABLES = {
+    name: "PG" + name.upper().replace("_", "")
+    for name in (
+        *("host", "port", "target_session_attrs", "sslmode", "sslnegotiation", "sslrootcert", "sslcrl", "sslcert"),
+        *("sslkey", "ssl_min_protocol_version", "ssl_max_protocol_version"),
+    )
+}
+"""Defaults in the environment. asyncpg reads those for the user, password and database itself."""
+_HOST_AND_PORT = re.compile(r"(?:\[([^\]]*)\]|([^:/]*))(?::([0-9]*))?")
+
+
+class UnusableUrl(Exception):
+    """The message continues "the url". It quotes no value, since a mistyped URL may have a password anywhere."""
+
+
+class Host(NamedTuple):
+    name: str
+    """A host name, the directory of a Unix socket, or empty for the driver's default."""
+    address: str
+    """Where to connect. It differs from the name only with ``hostaddr``."""
+    port: int
+
+    def __str__(self) -> str:
+        return f"{self.address}:{self.port}"
+
+
+def parse(url: str) -> dict[str, str]:
+    """The parameters that the URL itself gives, by libpq's names. Raises :class:`UnusableUrl`."""
+    if is_malformed(url):
+        raise UnusableUrl(MALFORMED)
+    parts = urlsplit(url, allow_fragments=False)
+    credentials, _, hosts = parts.netloc.rpartition("@")
+    user, _, password = credentials.partition(":")
+    given = {"user": unquote(user), "password": unquote(password), "dbname": unquote(parts.path[1:])}
+    names, ports = zip(*map(_split_host, hosts.split(",")), strict=True)
+    given |= {"host": unquote(",".join(names)), "port": ",".join(ports) if any(ports) else ""}
+    by_sqlalchemy, query = "+" in parts.scheme, dict[str, str]()
+    for pair in filter(None, parts.query.split("&")):
+        name, separator, value = pair.partition("=")
+        if not separator:
+            raise UnusableUrl("has a parameter without a value; write & in a value as %26")
+        # libpq keeps a plus sign, whereas libraries that build URLs write it for a space.
+        value = unquote(value) if name in _SUPPORTED and not by_sqlalchemy else unquote_plus(value)
+        name = "dbname" if name == "database" else unquote(name)
+        if name in ("ssl", "requiressl"):
+            name, value = "sslmode", _SSL_SWITCH.get(value.lower(), value)
+        query[name] = f"{query[name]},{value}" if by_sqlalchemy and name == "host" and name in query else value
+    return _checked({name: value for name, value in (given | query).items() if value or not _is_for_client(name)})
+
+
+def with_defaults(given: Mapping[str, str]) -> dict[str, str]:
+    """Add what the service file and the environment say. Raises :class:`UnusableUrl`."""
+    defaults = {name: os.environ[variable] for name, variable in _VARIABLES.items() if os.environ.get(variable)}
+    return _checked({**defaults, **(_service(given["service"]) if "service" in given else {}), **given})
+
+
+def server_settings(parameters: Mapping[str, str]) -> dict[str, str]:
+    """``options``, and what libpq does not know, such as ``search_path``. The server refuses an unknown name."""
+    return {name: value for name, value in parameters.items() if not _is_for_client(name)}
+
+
+def hosts_of(parameters: Mapping[str, str]) -> list[Host]:
+    """Raises :class:`UnusableUrl`."""
+    lists = [parameters.get(name, "").split(",") for name in ("host", "hostaddr", "port")]
+    count = max(map(len, lists))
+    if any(len(each) not in (1, count) for each in lists):
+        raise UnusableUrl("has lists of different lengths in host, hostaddr and port")
+    hosts = []
+    for entry, address, default_port in zip(*(each * (count // len(each)) for each in lists), strict=True):
+        name, port = _split_host(entry)
+        port = port or default_port or "5432"
+        if not re.fullmatch("[0-9]{1,5}", port) or not 0 < int(port) < 65536:
+            raise UnusableUrl(MALFORMED)
+        hosts.append(Host(name or address, address or name, int(port)))
+    return hosts
+
+
+def _split_host(entry: str) -> tuple[str, str]:
+    """A socket's directory and an IPv6 address without brackets have no port."""
+    found = _HOST_AND_PORT.fullmatch(entry)
+    return (found[1] or found[2] or "", found[3] or "") if found else (entry, "")
+
+
+def _is_for_client(name: str) -> bool:
+    return name in _SUPPORTED or _UNSUPPORTED.fullmatch(name) is not None
+
+
+def _checked(parameters: dict[str, str]) -> dict[str, str]:
+    for name, value in parameters.items():
+        pattern = _SUPPORTED.get(name)
+        if not _is_for_client(name) or (pattern and re.fullmatch(pattern, value)):
+            continue
+        allowed = {_INTEGER: "a whole number", _TLS_VERSION: "a version such as TLSv1.2"}.get(pattern or "", pattern)
+        why = f"which is supported only as {allowed.replace('|', ' or ')}" if allowed else "which is not supported"
+        if name in _AUTHENTICATE_THE_SERVER:
+            why += "; to authenticate the server, use sslmode=verify-full with sslrootcert=system or ca_file instead"
+        raise UnusableUrl(f"has the parameter {name}, {why}")
+    hosts_of(parameters)
+    return parameters
+
+
+def _service(name: str) -> dict[str, str]:
+    paths = [os.environ.get("PGSERVICEFILE") or os.path.expanduser("~/.pg_service.conf")]
+    if folder := os.environ.get("PGSYSCONFDIR"):
+        paths.append(os.path.join(folder, "pg_service.conf"))
+    for path in paths:
+        services = configparser.ConfigParser(interpolation=None, strict=False)
+        try:
+            services.read(path, encoding="utf-8-sig")
+        except (configparser.Error, UnicodeError):
+            raise UnusableUrl(f"has the parameter service, and {path} is malformed") from None
+        if name in services:
+            return {"dbname" if key == "database" else key: value for key, value in services[name].items() if value}
+    raise UnusableUrl(f"has the parameter service, but that service cannot be read from {' or '.join(paths)}")

@@ -1,0 +1,69 @@
+"""The connection of a PostgreSQL source."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from ...resources.postgres.connection import PostgresConnection, Session
+from ...resources.postgres.errors import STATEMENT_GONE, sqlstate
+from .table import decode_text
+
+AS_BYTES = "convert_to({}::text, getdatabaseencoding())"
+"""Selects text as it is stored. If the server converted it, one bad character would fail the whole statement."""
+
+_TO_UTF8 = """SELECT stored, convert(stored, getdatabaseencoding(), 'UTF8') FROM unnest($1::bytea[]) AS stored"""
+
+
+class SourceConnection(PostgresConnection):
+    _encoding = ""
+
+    async def _prepare(self, connection: Any) -> None:
+        """A direct connection keeps its settings, for :meth:`fetch`."""
+        self._encoding = connection.get_settings().server_encoding
+        if self._direct:
+            settings = self._local_settings(default_transaction_isolation="'read committed'")
+            await connection.execute(settings.replace("SET LOCAL", "SET").replace(", true)", ", false)"))
+
+    def _local_settings(self, **overrides: str) -> str:
+        # A queue's statistics are always out of date, so the planner is left no choice.
+        overrides |= dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_sort", "jit"), "off")
+        return super()._local_settings(**overrides, plan_cache_mode="force_generic_plan")
+
+    async def fetch(self, sql: str, *parameters: Any) -> Any:
+        """Execute a statement as a transaction, in one round trip if possible."""
+        session = await self.open()
+        if session.direct and not self._read_only_role:
+            try:
+                return await session.fetch(sql, *parameters)
+            except Exception as error:
+                self._direct &= sqlstate(error) != STATEMENT_GONE
+                self.drop()
+                raise self.unavailable(error, "fails") from error
+        async with self.transaction() as session:
+            return await session.fetch(sql, *parameters)
+
+    async def decode(self, rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
+        """Turn the columns that were selected :data:`AS_BYTES` into text. Bad bytes become lone surrogates."""
+        if self._encoding in ("UTF8", "SQL_ASCII"):
+            return [[decode_text(cell) if type(cell) is bytes else cell for cell in row] for row in rows]
+        stored = {cell for row in rows for cell in row if type(cell) is bytes}
+        texts = {cell: cell.decode("ascii", "surrogateescape") for cell in stored}
+        if beyond_ascii := [cell for cell in stored if not cell.isascii()]:
+            async with self.transaction() as session:
+                await _convert(session, beyond_ascii, texts)
+        return [[texts.get(cell, cell) for cell in row] for row in rows]
+
+
+async def _convert(session: Session, stored: list[bytes], texts: dict[bytes, str]) -> None:
+    """Have the server convert what it can, in halves if necessary. Python's codecs differ from its own."""
+
+    async def convert_all() -> None:
+        texts.update((cell, converted.decode()) for cell, converted in await session.fetch(_TO_UTF8, stored))
+
+    error = await session.apart(convert_all)
+    if error and not sqlstate(error).startswith("22"):
+        raise error
+    if error and (half := len(stored) // 2):
+        await _convert(session, stored[:half], texts)
+        await _convert(session, stored[half:], texts)

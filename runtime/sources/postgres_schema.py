@@ -1,0 +1,94 @@
+"""Creates the tables of a PostgreSQL source, and checks that the nodes' role can relay from them."""
+
+from __future__ import annotations
+
+from ...raft.core.errors import ConfigurationError
+from ...resources.postgres.connection import Session
+from .table import OWNER_COLUMNS, Location, not_initialised
+
+IDLE_LOCK = "1718644591, 'fencepost_outbox'::regclass::oid::integer"
+
+# The payload is text because a json column refuses parameters that a driver declares as strings.
+SCHEMA = f"""\
+CREATE TABLE IF NOT EXISTS fencepost_outbox (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    operation_id text NOT NULL DEFAULT gen_random_uuid(),
+    resource text NOT NULL,
+    effect text NOT NULL,
+    lane text NOT NULL DEFAULT '',
+    payload text NOT NULL DEFAULT '{{}}' CHECK (payload::json IS NOT NULL),
+    error text,
+    created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    transaction_id xid8 NOT NULL DEFAULT pg_current_xact_id()
+) WITH (vacuum_truncate = false);
+CREATE INDEX IF NOT EXISTS fencepost_outbox_transaction ON fencepost_outbox (transaction_id);
+CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (left(lane, 512))
+    WHERE error IS NOT NULL AND lane <> '';
+CREATE TABLE IF NOT EXISTS fencepost_source (
+{OWNER_COLUMNS}
+);
+CREATE OR REPLACE FUNCTION fencepost_outbox_notify() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN NOTIFY fencepost_outbox; RETURN NULL; END $$;
+DROP TRIGGER IF EXISTS fencepost_notify ON fencepost_outbox;
+CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEMENT
+    WHEN (NOT pg_try_advisory_xact_lock_shared({IDLE_LOCK}))
+    EXECUTE FUNCTION fencepost_outbox_notify();
+"""
+
+_HAS_TABLES = "SELECT to_regclass('fencepost_outbox') IS NOT NULL AND to_regclass('fencepost_source') IS NOT NULL"
+_READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_outbox', schema)) IS NOT NULL, schema
+    FROM unnest(current_schemas(false)) AS schema"""
+_LEDGER_SCHEMA = "fencepost"
+
+# A policy's condition cannot be evaluated for rows that it hides, so only the constant true counts as hiding none.
+_READ_RESTRICTED = """SELECT DISTINCT name
+    FROM unnest(ARRAY['fencepost_outbox', 'fencepost_source']) AS name, unnest(ARRAY['r', 'w', 'd']) AS command
+    WHERE row_security_active(name) AND (name, command) <> ('fencepost_source', 'd') AND (
+        SELECT bool_or(polpermissive AND open) AND bool_and(polpermissive OR open)
+        FROM pg_policy, coalesce(pg_get_expr(polqual, polrelid) = 'true', NOT polpermissive) AS open
+        WHERE polrelid = name::regclass AND polcmd::text IN ('*', command) AND EXISTS (
+            SELECT FROM unnest(polroles) AS role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)
+    ) IS NOT TRUE ORDER BY name"""
+
+
+async def create_tables(session: Session, source: str, schema: str) -> Location:
+    """Unless ``schema`` asks for it, no table is created in front of an existing one, whose rows would be abandoned."""
+    path = await session.fetch(_READ_PATH)
+    names = {quoted: name for quoted, _, name in path}
+    found = next((quoted for quoted, has_outbox, _ in path if has_outbox), "")
+    # For a role named fencepost the path starts with the ledger's schema, where the application does not look.
+    first = next((quoted for quoted in names if quoted != _LEDGER_SCHEMA), "")
+    target = found or first
+    if schema:
+        target = next((quoted for quoted, has_outbox, name in path if has_outbox or name == schema), "")
+        if names.get(target) != schema:
+            raise ConfigurationError(
+                f"source {source!r}: it would not find a table in the schema {schema!r}",
+                next_step="create the schema, GRANT USAGE on it, and put it first in the source's search_path",
+            )
+    if target != found or not await session.fetchval(_HAS_TABLES):
+        await session.execute("SELECT set_config('search_path', $1, true)", target)
+        await session.execute(SCHEMA)  # Only if necessary: even IF NOT EXISTS would lock out the application.
+    skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
+    return Location(f"{target}.fencepost_outbox", skipped)
+
+
+async def check_tables(session: Session, source: str, place: str) -> None:
+    """Raises :class:`ConfigurationError` if rows could go unseen, or be executed and then not deleted."""
+    if not await session.fetchval(_HAS_TABLES):
+        raise not_initialised(source, f"{place} has no outbox table in its search_path")
+    schemas = [quoted for quoted, has_outbox, _ in await session.fetch(_READ_PATH) if has_outbox]
+    if schemas[:1] == [_LEDGER_SCHEMA] and schemas[1:]:
+        raise ConfigurationError(
+            f"source {source!r}: fencepost.fencepost_outbox hides {schemas[1]}.fencepost_outbox in its search_path",
+            next_step="move its rows to the table that the application uses, and drop it with its fencepost_source",
+        )
+    # Without this privilege rows would be executed, and then again after the retention.
+    await session.execute("DELETE FROM fencepost_outbox WHERE false RETURNING id")
+    if restricted := await session.fetch(_READ_RESTRICTED):
+        table = restricted[0][0]
+        raise ConfigurationError(
+            f"source {source!r}: row-level security on {table} may keep its role from seeing or deleting rows",
+            next_step=f"CREATE POLICY fencepost ON {table} TO that role USING (true), and exempt it from restrictive "
+            "policies",
+        )
