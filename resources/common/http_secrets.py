@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 
 def origin(url: str) -> str:
@@ -14,13 +14,16 @@ def origin(url: str) -> str:
 
 
 class Secrets:
-    """What an API may echo in an error page or a redirect: the credential, the path of the base URL, and words in the
-    effects' paths that look like tokens."""
+    """What an API may echo in an error page or a redirect: credentials, the path and query of the base URL, and words
+    in the effects' paths that look like tokens."""
 
-    def __init__(self, url: str, authorization: str, paths: Iterable[str]) -> None:
-        base = urlsplit(url).path.rstrip("/")
+    def __init__(self, url: str, credentials: Iterable[str], paths: Iterable[str]) -> None:
+        parts = urlsplit(url)
+        base = parts.path.rstrip("/")
+        values = [parts.password or "", *re.findall(r"[^&=]{8,}(?=&|$)", parts.query)]
         tokens = [word for word in re.findall(r"[\w-]{16,}", " ".join(paths)) if re.search("[0-9A-Z]", word)]
-        words = {base, *re.findall(r"[\w-]{8,}", base), *authorization.split()[-1:], *tokens}
+        words = {base, *re.findall(r"[\w-]{8,}", base), parts.query, *values, *map(unquote, values), *tokens}
+        words.update(word for each in credentials for word in each.split()[-1:])
         self._words = sorted(filter(None, words), key=len, reverse=True)
 
     def hide(self, text: str) -> str:

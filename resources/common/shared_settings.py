@@ -43,24 +43,30 @@ STEPS = word_lists("step", '[["append", "{account}", "{payload}"]]')
 
 
 def http_url(*, with_path: bool) -> Kind:
-    """An HTTP URL without credentials. Errors do not quote it."""
+    """An HTTP URL without credentials."""
 
     def parse(value: Any, folder: Path) -> str:
-        url: str = TEXT.parse(value, folder)
-        try:
-            parts = urlsplit(url)
-            _ = parts.port  # An invalid port raises.
-        except ValueError:
-            raise ValueError("not an address") from None
-        if parts.scheme not in ("https", "http") or not parts.hostname:
-            raise ValueError("must begin with https://" + did_you_mean(parts.scheme, ("https", "http")))
-        if "@" in parts.netloc:
+        url = parse_http_url(TEXT.parse(value, folder), with_path=with_path)
+        if "@" in urlsplit(url).netloc:
             raise ValueError("holds a user or a password; put that into an environment variable")
-        if parts.query or parts.fragment or (not with_path and parts.path.strip("/")):
-            raise ValueError("must end with its " + ("path" if with_path else "host or port"))
         return url
 
     return Kind("URL", parse)
+
+
+def parse_http_url(url: str, *, with_path: bool) -> str:
+    """``with_path`` allows a path and a query. Raises ValueError, which does not quote the URL."""
+    url = url.strip()
+    try:
+        parts = urlsplit(url)
+        _ = parts.port  # An invalid port raises.
+    except ValueError:
+        raise ValueError("not an address") from None
+    if parts.scheme not in ("https", "http") or not parts.hostname:
+        raise ValueError("must begin with https://" + did_you_mean(parts.scheme, ("https", "http")))
+    if parts.fragment or (not with_path and (parts.query or parts.path.strip("/"))):
+        raise ValueError("must end with its " + ("path or query" if with_path else "host or port"))
+    return url
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,7 +77,9 @@ class ServerSettings(ResourceSettings):
     example_url: ClassVar[str]
 
     url: str = setting("url", TEXT, "the server's URL, without a password", default="")
-    url_env: str = setting("url_env", VARIABLE, "the environment variable that holds a URL with a password", default="")
+    url_env: str = setting(
+        "url_env", VARIABLE, "the environment variable that holds a URL with a password or another secret", default=""
+    )
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

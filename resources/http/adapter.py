@@ -29,18 +29,23 @@ from ...raft.values import parse
 from ..common.adapter import LocalFenceAdapter
 from ..common.asking import Lookup, past_horizon
 from ..common.errors import misconfigured, unavailable
-from ..common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
+from ..common.http_client import HttpClient
+from ..common.http_request import HEADER_VALUE, InvalidRequest, NoAnswer, NotSent, Reply
 from ..common.http_secrets import Secrets, origin
 from ..common.modes import check_step
 from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
 from ..common.payload_template import NotBindable, Values
+from ..common.tls import ClientTls
 from .answer import CONFLICTS, StoredErrors, is_busy, outcome_of
-from .effect import HttpEffect, RequestTemplate, key_of
+from .effect import HttpEffect, RequestTemplate, joined, key_of
+from .headers import Headers, as_sent
 from .proxied import ProxyLink, fence_headers
 
 __all__ = ["HttpEffect", "HttpResource"]
 
 _HOUR_NS = 3_600_000_000_000
+_SPARE_CONNECTIONS = 4
+"""For claims and queries, which do not count towards ``concurrency``."""
 
 
 class HttpResource(LocalFenceAdapter):
@@ -65,6 +70,10 @@ class HttpResource(LocalFenceAdapter):
         cluster_id: str,
         authorization: str = "",
         authorization_header: str = "Authorization",
+        headers: Headers = (),
+        secret_headers: Headers = (),
+        tls: ClientTls | None = None,
+        forward_proxy: str = "",
         key_header: str = "Idempotency-Key",
         key_quotes: bool = True,
         horizon_ns: int = 23 * _HOUR_NS,
@@ -82,15 +91,21 @@ class HttpResource(LocalFenceAdapter):
         if conflict not in CONFLICTS:
             raise misconfigured(name, f"conflict must be one of {', '.join(CONFLICTS)}")
         super().__init__(name, effects, cluster_id, concurrency)
-        self._url = url.rstrip("/")
+        self._url = url
         self._templates = {effect: RequestTemplate(name, effect, each) for effect, each in effects.items()}
-        self._authorization = {authorization_header: authorization} if authorization else {}
+        if authorization:
+            secret_headers += ((authorization_header, authorization),)
+        self._headers = {header: as_sent(value.strip()) for header, value in (*headers, *secret_headers)}
+        for header, value in self._headers.items():
+            if not HEADER_VALUE.fullmatch(value):
+                raise misconfigured(name, f"its header {header} contains characters that HTTP does not allow")
         self._key_header = key_header
         self._key_quotes = key_quotes
         self.retry_horizon_ns = horizon_ns
         self._stored = StoredErrors(stored_errors)
         self._conflict = conflict
-        self._secrets = Secrets(url, authorization, (f"{each.path} {each.query}" for each in effects.values()))
+        paths = (f"{each.path} {each.query}" for each in effects.values())
+        self._secrets = Secrets(url, (value for _, value in secret_headers), paths)
         self._answer_bytes_max = answer_bytes_max
         self._client = HttpClient(
             name,
@@ -98,8 +113,10 @@ class HttpResource(LocalFenceAdapter):
             url,
             connect_ns=connect_ns,
             answer_ns=answer_ns,
-            connections=concurrency,
+            connections=concurrency + _SPARE_CONNECTIONS,
             body_bytes_max=answer_bytes_max,
+            tls=tls,
+            forward_proxy=forward_proxy,
         )
         self._proxy = ProxyLink(name, url, self._client) if proxied else None
         self._time_ns = time_ns
@@ -115,8 +132,8 @@ class HttpResource(LocalFenceAdapter):
     # -- the port ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connections are made on demand. Raises :class:`ConfigurationError` if httpx is not installed."""
-        self._client.open()
+        """Connections are made on demand. Raises :class:`ConfigurationError` for a missing library or file."""
+        await self._client.open()
 
     async def close(self) -> None:
         """Requests in flight are cut off and may have been applied. Safe to call twice."""
@@ -125,7 +142,7 @@ class HttpResource(LocalFenceAdapter):
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         before = await super().claim(token, holder)
         if self._proxy is not None:
-            headers = {**self._authorization, **fence_headers(self._cluster_id, token, holder)}
+            headers = {**self._headers, **fence_headers(self._cluster_id, token, holder)}
             return await self._proxy.claim(headers)
         return before
 
@@ -137,7 +154,7 @@ class HttpResource(LocalFenceAdapter):
         return None if self._proxy is None else self._proxy.seen
 
     async def mode(self) -> ModeReport:
-        return OFF if self._proxy is None else await self._proxy.mode(self._authorization)
+        return OFF if self._proxy is None else await self._proxy.mode(self._headers)
 
     async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
         """Raises :class:`ModeRefused` for any change: a proxy takes its mode from its own file."""
@@ -164,14 +181,15 @@ class HttpResource(LocalFenceAdapter):
         if attempt.age_ns > self.retry_horizon_ns and (known := past_horizon(attempt, await self._ask(attempt))):
             return known
         headers = {
-            **self._authorization,
+            **self._headers,
+            **request.headers,
             self._key_header: key,
             "Content-Type": template.content_type,
             # For APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
         try:
-            reply = await self._send(template.method, self._url + request.path, headers, request.body)
+            reply = await self._send(template.method, joined(self._url, request.path), headers, request.body)
         except InvalidRequest as error:
             return failed(error)
         except NotSent as error:
@@ -220,7 +238,10 @@ class HttpResource(LocalFenceAdapter):
         if template is None or template.query is None:
             return Lookup()
         try:
-            reply = await self._send("GET", self._url + template.query.fill(Values(attempt)), self._authorization)
+            values = Values(attempt)
+            # A header may select an account, and the wrong account's 404 would mean "not applied".
+            headers = {**self._headers, **template.headers(values)}
+            reply = await self._send("GET", joined(self._url, template.query.fill(values)), headers)
         except (NotBindable, InvalidRequest) as error:
             return Lookup(error=str(error))
         except (NotSent, NoAnswer) as error:

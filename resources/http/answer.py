@@ -13,7 +13,8 @@ from collections.abc import Mapping
 
 from ...raft.ports import AttemptOutcome, AttemptStatus
 from ...raft.values import InvalidValue, encode, parse
-from ..common.http_client import Reply, charset_of, retry_after_ns
+from ..common.http_client import charset_of, retry_after_ns
+from ..common.http_request import Reply
 from ..common.http_secrets import Secrets
 from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
 

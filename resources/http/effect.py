@@ -11,28 +11,36 @@ from ..common.errors import unusable
 from ..common.http_client import charset_of
 from ..common.payload_escaping import document, url
 from ..common.payload_template import NotBindable, Template, Values
-from ..common.settings import TEXT, choice, setting
+from ..common.settings import TEXT, Kind, choice, setting
+from .headers import HEADERS, as_sent
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
 KEY_CHARACTERS_MAX = 255
+_TEXT_OR_EMPTY = Kind(TEXT.name, lambda value, folder: value if value == "" else TEXT.parse(value, folder))
 
 
 @dataclass(frozen=True, slots=True)
 class HttpEffect:
-    """One request. ``path``, ``body`` and ``query`` are templates."""
+    """One request. ``path``, ``body``, ``query`` and the values of ``headers`` are templates."""
 
-    path: str = setting("path", TEXT, "added to the resource's url; {names} are fields of the payload")
+    path: str = setting(
+        "path", _TEXT_OR_EMPTY, "added to the resource's url; {names} are fields of the payload", default=""
+    )
     method: str = setting("method", choice(*METHODS), "the request's method", default="POST")
     body: str = setting(
         "body", TEXT, "a template whose values are escaped for content_type; the payload if empty", default=""
     )
     content_type: str = setting("content_type", TEXT, "the body's media type", default="application/json")
     query: str = setting("query", TEXT, "a path to GET whether {operation_id} was applied; 404 means no", default="")
+    headers: tuple[tuple[str, str], ...] = setting(
+        "headers", HEADERS, "more headers; their values are templates", default=()
+    )
 
 
 class Request(NamedTuple):
     path: str
     """Encoded, with the query string if there is one."""
+    headers: dict[str, str]
     body: bytes
 
 
@@ -50,6 +58,7 @@ class RequestTemplate:
             self._path = _PathTemplate(definition.path)
             self.query = _PathTemplate(definition.query) if definition.query else None
             self._body = Template(definition.body or "{payload}", document(self.content_type))
+            self._headers = [(name, Template(value)) for name, value in definition.headers]
         except ValueError as error:
             raise unusable(resource, effect, "request is", error) from error
 
@@ -64,14 +73,26 @@ class RequestTemplate:
                 raise NotBindable(f"{error.object[error.start]!r} cannot be written in {self._charset}") from None
             except (LookupError, UnicodeDecodeError):
                 pass  # An unknown character set, or a payload that its submitter has encoded already.
-        return Request(self._path.fill(values), body)
+        return Request(self._path.fill(values), self.headers(values), body)
+
+    def headers(self, values: Values) -> dict[str, str]:
+        """Raises :class:`NotBindable`."""
+        return {name: as_sent(value.fill(values)) for name, value in self._headers}
+
+
+def joined(url: str, path: str) -> str:
+    """The resource's URL with an effect's path and query. Without either, the URL is used exactly as given."""
+    base, has_query, query = url.partition("?")
+    path, has_more, more = path.partition("?")
+    queries = "&".join(filter(None, (query, more)))
+    return (base.rstrip("/") + path if path else base) + (has_query or has_more) + queries
 
 
 class _PathTemplate(Template):
     """Its errors never quote the path, which may be a secret."""
 
     def __init__(self, path: str) -> None:
-        if not path.startswith("/") or re.search(r"[\s#\\]", path):
+        if path[:1] not in ("", "/", "?") or re.search(r"[\s#\\]", path):
             raise ValueError(
                 "it is not a path such as /accounts/{account}: begin with / and use no space, # or backslash"
             )

@@ -10,7 +10,8 @@ from ...raft.core.token import FencingToken
 from ...raft.ports import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
 from ...raft.values import json_or_text
 from ..common.errors import unavailable
-from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply
+from ..common.http_client import HttpClient
+from ..common.http_request import NoAnswer, NotSent, Reply
 from ..common.http_secrets import origin
 from ..common.outcomes import doubt, failed, unknown
 

@@ -9,24 +9,31 @@ from urllib.parse import urlsplit
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
-from ..common.registration import Finding, ResourceSettings
+from ..common.errors import misconfigured
+from ..common.http_client import uses_tls
+from ..common.registration import Finding
 from ..common.settings import BOOL, DURATION, NAME, choice, count, setting, size
-from ..common.shared_settings import VARIABLE, http_url
+from ..common.shared_settings import VARIABLE, http_url, parse_http_url
+from ..common.tls import TlsSettings
 from .adapter import HttpResource
 from .answer import CONFLICTS
 from .effect import HttpEffect, RequestTemplate
+from .headers import HEADER_VARIABLES, HEADERS, Headers
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(ResourceSettings):
+class Settings(TlsSettings):
     kind = HttpResource.kind
     effect_type = HttpEffect
     guarantee = Guarantee.KEYED
     compared = ("horizon_ns",)
     effect_not_compared = ("content_type",)
-    library = "httpx"
+    library = "aiohappyeyeballs"
 
-    url: str = setting("url", http_url(with_path=True), "https://host/path that every path is added to")
+    url: str = setting("url", http_url(with_path=True), "https://host/path that every path is added to", default="")
+    url_env: str = setting(
+        "url_env", VARIABLE, "the environment variable that holds a URL with a password or another secret", default=""
+    )
     authorization_env: str = setting(
         "authorization_env",
         VARIABLE,
@@ -34,6 +41,16 @@ class Settings(ResourceSettings):
         default="",
     )
     authorization_header: str = setting("authorization_header", NAME, "the header's name", default="Authorization")
+    headers: Headers = setting("headers", HEADERS, "headers for every request", default=())
+    headers_env: Headers = setting(
+        "headers_env", HEADER_VARIABLES, "secret headers, each with the variable that holds its value", default=()
+    )
+    forward_proxy: str = setting(
+        "forward_proxy", http_url(with_path=False), "http://host:port of a proxy to connect through", default=""
+    )
+    forward_proxy_env: str = setting(
+        "forward_proxy_env", VARIABLE, "the environment variable that holds a forward_proxy with a password", default=""
+    )
     key_header: str = setting(
         "key_header", NAME, "the name of the header that holds the operation id", default="Idempotency-Key"
     )
@@ -64,14 +81,41 @@ class Settings(ResourceSettings):
         "answer_max", size(1 << 10, 64 << 10), "how much of an answer is read; more is cut off", default=32 << 10
     )
 
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        if "url" not in table and "url_env" not in table:
+            yield "url", "missing: https://host/path that every path is added to, or url_env"
+        for key in ("url", "forward_proxy"):
+            if key in table and f"{key}_env" in table:
+                yield key, f"set either {key} or {key}_env, not both"
+        taken = {self.key_header.lower(): "the operation id (key_header)"}
+        if self.authorization_env:
+            taken[self.authorization_header.lower()] = "the value of authorization_env"
+        effects = {f"effects.{name}.headers": effect.headers for name, effect in self.effects.items()}
+        for key, headers in {"headers": self.headers, "headers_env": self.headers_env, **effects}.items():
+            for name, _ in headers:
+                if name.lower() in taken:
+                    yield key, f"{name} already carries {taken[name.lower()]}"
+
+    def _secret_url(self, environment: Mapping[str, str], variable: str, *, with_path: bool) -> str:
+        try:
+            return variable and parse_http_url(self.secret(environment, variable), with_path=with_path)
+        except ValueError as error:
+            raise misconfigured(self.name, f"the url in {variable}: {error}", f"correct {variable}") from None
+
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        url = self.url or self._secret_url(environment, self.url_env, with_path=True)
+        forward_proxy = self.forward_proxy or self._secret_url(environment, self.forward_proxy_env, with_path=False)
         return HttpResource(
             self.name,
-            self.url,
+            url,
             self.effects,
             cluster_id=cluster_id,
             authorization=self.authorization_env and self.secret(environment, self.authorization_env),
             authorization_header=self.authorization_header,
+            headers=self.headers,
+            secret_headers=tuple((name, self.secret(environment, variable)) for name, variable in self.headers_env),
+            tls=self.client_tls(self.name, encrypted=uses_tls(url, forward_proxy)),
+            forward_proxy=forward_proxy,
             key_header=self.key_header,
             key_quotes=self.key_quotes,
             horizon_ns=self.horizon_ns,
@@ -90,10 +134,14 @@ class Settings(ResourceSettings):
     def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:
         host = urlsplit(self.url).hostname or ""
         local = host in ("localhost", "::1") or host.startswith("127.")
-        if self.authorization_env and self.url.startswith("http:") and not local:
+        if (self.authorization_env or self.headers_env) and self.url.startswith("http:") and not local:
             yield Finding("url", "the authorization is sent without TLS", warning=True)
         yield from super().check(environment)
 
     def definition(self) -> dict[str, Any]:
         proxied = {"proxied": True} if self.proxied else {}
-        return {**super().definition(), "key": [self.key_header, self.key_quotes], **proxied}
+        definition = super().definition()
+        for effect in definition["effects"].values():
+            if not effect["headers"]:
+                del effect["headers"]  # Nodes of 0.2.0 have no such field, and must get the same digest.
+        return {**definition, "key": [self.key_header, self.key_quotes], **proxied}

@@ -93,7 +93,7 @@ class S3Resource(BoundedAdapter):
     async def open(self) -> None:
         """Raises :class:`ConfigurationError` if the store ignores conditional writes."""
         async with self._lock:
-            self._object.client.open()
+            await self._object.client.open()
             await self._object.test()
 
     async def close(self) -> None:

@@ -13,7 +13,7 @@ async def read_ledger(place: S3Place, credentials: Credentials, resource: str) -
     """Everything that the object holds about ``resource``; nothing is written. Raises :class:`CheckFailed`."""
     stored = S3Object(resource, place, credentials, connect_ns=60 * 10**9, answer_ns=60 * 10**9)
     try:
-        stored.client.open()
+        await stored.client.open()
         return read_object(resource, 0, (await stored.read()).data)[1].read()
     except FencepostError as error:
         raise CheckFailed(

@@ -14,7 +14,9 @@ from ...raft.core.errors import ConfigurationError, ResourceUnavailable
 from ...raft.logs import get_logger
 from ..common.compare_and_set import AnswerLost, Conflict, Versioned
 from ..common.errors import unavailable
-from ..common.http_client import HttpClient, NoAnswer, NotSent, Reply, retry_after_ns
+from ..common.http_client import HttpClient, retry_after_ns
+from ..common.http_request import NoAnswer, NotSent, Reply
+from ..common.tls import ClientTls
 from .signature import Credentials, signed
 
 _CODE = re.compile(rb"<Code>([A-Za-z0-9.]{1,100})</Code>")
@@ -35,6 +37,7 @@ class S3Place:
     key: str
     region: str
     endpoint: str = ""
+    tls: ClientTls | None = None
 
     @property
     def url(self) -> str:
@@ -64,7 +67,14 @@ class S3Object:
         self._credentials = credentials
         # The size limit is generous, so that an object that has outgrown object_max can still be read.
         self.client = HttpClient(
-            name, "s3", place.url, connect_ns=connect_ns, answer_ns=answer_ns, connections=2, body_bytes_max=64 << 20
+            name,
+            "s3",
+            place.url,
+            connect_ns=connect_ns,
+            answer_ns=answer_ns,
+            connections=2,
+            body_bytes_max=64 << 20,
+            tls=place.tls,
         )
         self._time_ns = time_ns
         self.tested = False

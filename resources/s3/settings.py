@@ -7,20 +7,22 @@ from dataclasses import dataclass
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from ..common.http_client import uses_tls
 from ..common.ledger import Ledger
 from ..common.settings import DURATION, NAME, TEXT, setting, size
 from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
+from ..common.tls import TlsSettings
 from .adapter import Credentials, S3Place, S3Resource
 from .audit import read_ledger
 from .effect import S3Effect, Step
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(BoundedLedgerSettings):
+class Settings(BoundedLedgerSettings, TlsSettings):
     kind = S3Resource.kind
     effect_type = S3Effect
     guarantee = Guarantee.FENCED
-    library = "httpx"
+    library = "aiohappyeyeballs"
 
     bucket: str = setting("bucket", NAME, "an existing bucket")
     key: str = setting("key", TEXT, 'the object\'s key; "fencepost/NAME.json" if empty', default="")
@@ -70,6 +72,7 @@ class Settings(BoundedLedgerSettings):
         return await read_ledger(*self._access(environment), self.name)
 
     def _access(self, environment: Mapping[str, str]) -> tuple[S3Place, Credentials]:
-        place = S3Place(self.bucket, self.key or f"fencepost/{self.name}.json", self.region, self.endpoint)
+        tls = self.client_tls(self.name, encrypted=not self.endpoint or uses_tls(self.endpoint))
+        place = S3Place(self.bucket, self.key or f"fencepost/{self.name}.json", self.region, self.endpoint, tls)
         keys = self.secret(environment, self.access_key_env), self.secret(environment, self.secret_key_env)
         return place, Credentials(*keys, environment.get(self.session_token_env, ""))

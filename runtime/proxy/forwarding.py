@@ -32,7 +32,8 @@ from ...raft.core.errors import (
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.ports import FenceMode
-from ...resources.common.http_client import HttpClient, InvalidRequest, NoAnswer, NotSent, Reply
+from ...resources.common.http_client import HttpClient
+from ...resources.common.http_request import InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
 from ...resources.http.proxied import PROXY_HEADER
 from ...transport.http_messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
@@ -240,11 +241,7 @@ class FencedProxy:
         )
 
     def _stored(self, reply: Reply) -> Stored:
-        # Undo httpx's decoding to preserve the header bytes.
-        encoding = getattr(reply.headers, "encoding", "latin-1")
-        # items() would join repeated headers, which corrupts Set-Cookie.
-        lines = getattr(reply.headers, "multi_items", reply.headers.items)()
-        all_headers = [(name, value.encode(encoding).decode("latin-1")) for name, value in lines]
+        all_headers = reply.headers.lines  # Joining repeated headers would corrupt Set-Cookie.
         named = {each.strip().lower() for each in reply.headers.get("Connection", "").split(",")}
         dropped = _DROPPED_FROM_ANSWERS | named
         headers = [(name, value) for name, value in all_headers if name.lower() not in dropped]

@@ -17,14 +17,12 @@ from .forwarding import FencedProxy
 from .marks import Marks
 from .settings import ProxySettings
 
-UPSTREAM_CONNECTIONS = 100
-
 _LOG = get_logger("fencepost.proxy")
 
 
 async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit code. Raises :class:`ConfigurationError`."""
-    provide_descriptors(connections=CONNECTIONS_MAX, for_resources=UPSTREAM_CONNECTIONS)
+    provide_descriptors(connections=CONNECTIONS_MAX, for_resources=CONNECTIONS_MAX)
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -43,13 +41,14 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         settings.upstream,
         connect_ns=settings.connect_timeout_ns,
         answer_ns=settings.answer_timeout_ns,
-        connections=UPSTREAM_CONNECTIONS,
+        connections=CONNECTIONS_MAX,
         body_bytes_max=settings.answer_bytes_max,
+        tls=settings.tls,
     )
     proxy = FencedProxy(marks, client, settings, environment.get(settings.authorization_env, ""))
     server = HttpPort(settings.listen, buffered(proxy), body_bytes_max=settings.body_bytes_max)
     try:
-        client.open()
+        await client.open()
         await server.start()
         _LOG.info(
             "proxy started",

@@ -10,6 +10,7 @@ from pathlib import Path
 from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.ports import FenceMode
+from ...resources.common.http_client import uses_tls
 from ...resources.common.settings import (
     ADDRESS,
     BOOL,
@@ -26,12 +27,13 @@ from ...resources.common.settings import (
     size,
 )
 from ...resources.common.shared_settings import VARIABLE
+from ...resources.common.tls import ClientTls, TlsFiles
 
 _CLUSTER = Kind("name", lambda value, _: value if re.fullmatch("etcd:[0-9]+", str(value)) else parse_name(value))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProxySettings:
+@dataclass(frozen=True, kw_only=True)
+class ProxySettings(TlsFiles):
     """One proxy in front of one API. Durations are nanoseconds."""
 
     listen: str = setting("listen", ADDRESS, "host:port to listen on")
@@ -77,6 +79,11 @@ class ProxySettings:
     def mode(self) -> FenceMode:
         return FenceMode(self.mode_name)
 
+    @property
+    def tls(self) -> ClientTls:
+        """For the connections to the API. Raises :class:`ConfigurationError`."""
+        return self.client_tls(self.resource, encrypted=uses_tls(self.upstream))
+
 
 def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
     """Read ``[proxy]`` and ignore other tables. Raises :class:`ConfigurationError`, listing every problem."""
@@ -92,6 +99,11 @@ def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
         document.problem(["proxy", "upstream"], "must begin with http:// or https://")
     if settings is not None and settings.authorization_env and settings.authorization_env not in environment:
         document.problem(["proxy", "authorization_env"], f"{settings.authorization_env} is not set")
+    try:
+        if settings is not None and (tls := settings.tls).configured:
+            tls.load()
+    except ConfigurationError as error:
+        document.problem(["proxy"], error.message)
     if document.problems or settings is None:
         raise ConfigurationError(
             f"{path} has problems; nothing was started",

@@ -54,7 +54,7 @@ async def test_a_frozen_server_is_waited_for_no_longer_than_the_bound(s3: S3Serv
     patient = subject.node(answer_ns=60 * SECOND, connect_ns=60 * SECOND)
     await patient.open()
     await patient.claim(token(1), "n1")
-    resource._object.client.open()
+    await resource._object.client.open()
     assert s3.process is not None
     s3.process.send_signal(signal.SIGSTOP)
     try:

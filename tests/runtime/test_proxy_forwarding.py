@@ -15,7 +15,9 @@ import pytest_asyncio
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import FenceMode
-from fencepost.resources.common.http_client import HttpClient, _request
+from fencepost.resources.common.http_client import HttpClient
+from fencepost.resources.common.http_connection import _Response
+from fencepost.resources.common.http_request import Request
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.marks import Bearer, Marks, Stored
 from fencepost.runtime.proxy.settings import ProxySettings
@@ -45,7 +47,6 @@ class Between:
         self.upstream = HttpClient(
             "api", "http", api.url, connect_ns=3 * 10**9, answer_ns=5 * 10**9, connections=4, body_bytes_max=1 << 20
         )
-        self.upstream.open()
         settings = ProxySettings(listen="", upstream=f"{api.url}/", fence=folder / "fence.db", cluster="shop")
         self.proxy = FencedProxy(self.marks, self.upstream, settings)
         self.server = HttpPort("127.0.0.1:0", buffered(self.proxy), body_bytes_max=1 << 20)
@@ -69,6 +70,7 @@ class Between:
 @pytest_asyncio.fixture
 async def between(tmp_path: Path, http_api: HttpApi) -> AsyncIterator[Between]:
     made = Between(tmp_path, http_api)
+    await made.upstream.open()
     await made.server.start()
     yield made
     await made.close()
@@ -191,8 +193,8 @@ async def dots(between: Between) -> None:
 @pytest.mark.parametrize(
     ("function", "line", "fault", "test"),
     [
-        (_request, '.encode("latin-1")', ".encode()", test_headers_pass_byte_by_byte_in_both_directions),
-        (FencedProxy._stored, "value.encode(encoding).decode(\"latin-1\")", "value",
+        (Request.encoded, '.encode("latin-1")', ".encode()", test_headers_pass_byte_by_byte_in_both_directions),
+        (_Response.on_header, '.strip().decode("latin-1")', ".strip().decode()",
          test_headers_pass_byte_by_byte_in_both_directions),
         (FencedProxy._stored, "dropped = _DROPPED_FROM_ANSWERS | named",
          "dropped = _DROPPED_FROM_ANSWERS | named | {'content-encoding'}",

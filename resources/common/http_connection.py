@@ -1,0 +1,174 @@
+"""One HTTP/1.1 client connection, which carries one request at a time. httptools parses the responses."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import select
+import ssl
+from typing import cast
+
+import httptools
+
+from .http_request import NoAnswer, NotSent, Reply, ReplyHeaders
+
+HEAD_BYTES_MAX = 100 << 10
+"""The most that is read without any of it being part of the body."""
+
+_CONTROL_TO_SPACE = bytes(32 if byte < 32 or byte == 127 else byte for byte in range(256))
+_CERTIFICATE_ALERT = re.compile("ALERT_(CERTIFICATE_|BAD_CERTIFICATE|UNSUPPORTED_CERTIFICATE|UNKNOWN_CA)")
+
+
+class Connection(asyncio.Protocol):
+    transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self.reusable = True
+        self.idle_since = 0.0
+        self._response: _Response | None = None
+
+    async def exchange(self, method: str, data: bytes, timeout_s: float, body_bytes_max: int) -> Reply:
+        """Write a request and read its response, or as much of it as first exceeds ``body_bytes_max``.
+
+        Raises :class:`NoAnswer`, or :class:`NotSent` if the server certainly has not read the request.
+        """
+        if not self.reusable or self.transport.is_closing():
+            self.abort()
+            raise NotSent("the server closed the connection before the request was sent")
+        loop = asyncio.get_running_loop()
+        response = self._response = _Response(loop.create_future(), method, body_bytes_max)
+        timer = loop.call_later(timeout_s, response.fail, f"timed out after {timeout_s:g}s")
+        try:
+            self.transport.write(data)
+            return await response.reply
+        finally:
+            timer.cancel()
+            response.close()
+            self._response = None
+            if not response.reusable:
+                self.abort()
+
+    def is_usable(self) -> bool:
+        """Asks the socket too, because a busy loop may not have noticed yet that the server has closed it."""
+        if not self.reusable or self.transport.is_closing():
+            return False
+        socket = self.transport.get_extra_info("socket")
+        if socket is None or socket.fileno() < 0:
+            return False
+        poll = select.poll()
+        poll.register(socket.fileno(), select.POLLIN)
+        return not poll.poll(0)
+
+    def abort(self) -> None:
+        """Also discards any part of a request that is still buffered."""
+        self.reusable = False
+        self.transport.abort()
+
+    # -- asyncio's callbacks ---------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._response is None:
+            self.abort()  # Otherwise it would be taken for the response to the next request.
+        else:
+            self._response.feed(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.reusable = False
+        if self._response is not None:
+            self._response.ended(error)
+
+
+class _Response:
+    """Collects one response. The ``on_`` methods are the parser's callbacks."""
+
+    def __init__(self, reply: asyncio.Future[Reply], method: str, body_bytes_max: int) -> None:
+        self.reply = reply
+        self.reusable = False
+        """The response was read to its end, and nothing followed it."""
+        self._method = method
+        self._body_bytes_max = body_bytes_max
+        self._status = self._unparsed_bytes = 0
+        self._keep_alive = False
+        self._lines: list[tuple[str, str]] = []
+        self._body = bytearray()
+        self._parser = httptools.HttpResponseParser(self)
+        # Sloppy servers must not leave a command in doubt. Leniency is dangerous only for raw bytes that are passed on.
+        self._parser.set_dangerous_leniencies(
+            lenient_headers=True,
+            lenient_chunked_length=True,
+            lenient_optional_cr_before_lf=True,
+            lenient_spaces_after_chunk_size=True,
+        )
+
+    def close(self) -> None:
+        """Breaks the reference cycle, which would keep every response until the next garbage collection."""
+        del self._parser
+
+    def feed(self, data: bytes) -> None:
+        self._unparsed_bytes += len(data)
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            # A complete response still counts. Some servers send a body with 204, or more than they announce.
+            self.reusable = False
+            self.fail(f"the answer is not valid HTTP: {error}")
+        if self._unparsed_bytes > HEAD_BYTES_MAX:
+            self.fail(f"the answer's headers are longer than {HEAD_BYTES_MAX} bytes")
+
+    def ended(self, error: Exception | None) -> None:
+        if self.reply.done():
+            return
+        headers = ReplyHeaders(self._lines)
+        if isinstance(error, ssl.SSLError) and not self._status and _CERTIFICATE_ALERT.search(str(error)):
+            # In TLS 1.3 this alert arrives after the request was written. But the server has failed the handshake,
+            # and so has not read the request (RFC 8446, section 4.4.2.4).
+            self.reply.set_exception(NotSent(f"the server rejects the client certificate (cert_file): {error}"))
+        elif self._status and error is None and "content-length" not in headers and "transfer-encoding" not in headers:
+            self._finish()  # Such a body ends with the connection.
+        else:
+            self.fail(f"the connection was lost: {error}" if error else "the connection was closed")
+
+    def fail(self, why: str) -> None:
+        if not self.reply.done():
+            self.reply.set_exception(NoAnswer(why))
+
+    def _finish(self) -> None:
+        if not self.reply.done():
+            self.reply.set_result(Reply(self._status, ReplyHeaders(self._lines), bytes(self._body)))
+
+    def on_message_begin(self) -> None:
+        self.reusable = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self._status:  # Later ones are trailers.
+            self._lines.append(
+                (name.decode("latin-1").lower(), value.translate(_CONTROL_TO_SPACE).strip().decode("latin-1"))
+            )
+
+    def on_headers_complete(self) -> None:
+        if self.reply.done():
+            return
+        status = self._parser.get_status_code()
+        if status < 200:
+            self._lines.clear()  # An interim response. The final one follows.
+            return
+        self._status, self._keep_alive = status, self._parser.should_keep_alive()
+        if self._method in ("HEAD", "CONNECT"):
+            # The parser does not know that these have no body.
+            self._finish()
+            self.reusable = self._method == "CONNECT" and status < 300
+
+    def on_body(self, part: bytes) -> None:
+        self._unparsed_bytes = 0
+        if not self.reply.done():
+            self._body += part
+            if len(self._body) > self._body_bytes_max:
+                self._finish()
+
+    def on_message_complete(self) -> None:
+        if self._status and not self.reply.done():
+            self._finish()
+            self.reusable = self._keep_alive

@@ -1,0 +1,150 @@
+"""Requests as they go on the wire, responses, and the errors that say whether a request may have been sent.
+
+An API may compare a retry with the first attempt, which an older release may have sent. The encoding of the target and
+the set and order of the headers must therefore stay as they are.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import quote, unquote, urlsplit
+
+URL_CHARACTERS_MAX = 65_536
+HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+HEADER_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
+
+# A compressed answer could grow without bound while it is unpacked, and carries a weak ETag.
+_DEFAULT_HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "fencepost"}
+_URL = re.compile(r"https?://[^/?#]+([^?#]*)(\?[^#]*)?(?:#.*)?", re.IGNORECASE)
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+# What is not percent-encoded, according to the WHATWG URL standard. Existing escapes are kept.
+_PATH_SAFE = "!$%&'()*+,/:;=@[\\]^|"
+_QUERY_SAFE = _PATH_SAFE + "?`{}"
+
+
+class NotSent(Exception):
+    """The request certainly did not reach the server."""
+
+
+class InvalidRequest(NotSent):
+    """HTTP cannot carry this request, whatever state the server is in."""
+
+
+class NoAnswer(Exception):
+    """The request was at least partly sent, and no complete response arrived."""
+
+
+class Server(NamedTuple):
+    tls: bool
+    host: str
+    port: int
+    authority: str
+    """The value of the Host header."""
+    credentials: str
+    """The value of the Authorization header, if the URL names a user."""
+
+
+class Request(NamedTuple):
+    """In header values, here and in :class:`Reply`, each character stands for one byte (Latin-1)."""
+
+    method: str
+    target: str
+    headers: list[tuple[str, str]]
+    body: bytes
+
+    def encoded(self) -> bytes:
+        lines = "\r\n".join(map(": ".join, self.headers))
+        return f"{self.method} {self.target} HTTP/1.1\r\n{lines}\r\n\r\n".encode("latin-1") + self.body
+
+
+class ReplyHeaders(Mapping[str, str]):
+    """Looks names up in any letter case, and joins the values of a repeated header."""
+
+    def __init__(self, lines: list[tuple[str, str]]) -> None:
+        self.lines = lines
+        """Each header as it arrived, with its name in lower case."""
+        self._values = dict(lines)
+        if len(self._values) < len(lines):
+            self._values = {}
+            for name, value in lines:
+                self._values[name] = f"{self._values[name]}, {value}" if name in self._values else value
+
+    def __getitem__(self, name: str) -> str:
+        return self._values[name.lower()]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def get(self, name: str, default: Any = None) -> Any:
+        """Most lookups miss, and the inherited method would raise and catch an exception for each."""
+        return self._values.get(name.lower(), default)
+
+
+class Reply(NamedTuple):
+    """A response, read to its end or to the size limit."""
+
+    status: int
+    headers: ReplyHeaders
+    body: bytes
+
+
+def build_request(server: Server, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Request:
+    """``url`` is on ``server``. Raises :class:`InvalidRequest`, which quotes neither the URL nor a header's value."""
+    try:
+        parts = _URL.fullmatch(url)
+        if parts is None or len(url) > URL_CHARACTERS_MAX or _CONTROL.search(url):
+            raise ValueError
+        target = (quote(_without_dots(parts[1]), _PATH_SAFE) or "/") + quote(parts[2] or "", _QUERY_SAFE)
+    except ValueError:
+        raise InvalidRequest(f"the URL is invalid or too long ({len(url)} characters)") from None
+    lines = {"host": ("Host", server.authority)}
+    if not body and method in ("POST", "PUT", "PATCH"):
+        lines["content-length"] = ("Content-Length", "0")
+    for name, value in headers.items():
+        if not HEADER_NAME.fullmatch(name) or not HEADER_VALUE.fullmatch(value):
+            raise InvalidRequest(f"the header {name!r} contains characters that HTTP does not allow")
+        lines[name.lower()] = (name, value.strip(" \t"))
+    if body:
+        lines["content-length"] = ("Content-Length", str(len(body)))
+    for name, value in _DEFAULT_HEADERS.items():
+        lines.setdefault(name.lower(), (name, value))
+    if server.credentials:
+        lines["authorization"] = ("Authorization", server.credentials)
+    return Request(method, target, list(lines.values()), body)
+
+
+def server_of(url: str) -> Server:
+    """Raises ValueError."""
+    parts = urlsplit(url)
+    host, tls = parts.hostname, parts.scheme == "https"
+    if not host or " " in host:
+        raise ValueError("no valid host")
+    if not host.isascii():
+        import idna  # The standard library's codec would turn ß into ss, which is another host.
+
+        host = idna.encode(host).decode()
+    default_port = 443 if tls else 80
+    port = parts.port or default_port
+    authority = (f"[{host}]" if ":" in host else host) + ("" if port == default_port else f":{port}")
+    user, password = unquote(parts.username or ""), unquote(parts.password or "")
+    credentials = f"Basic {base64.b64encode(f'{user}:{password}'.encode()).decode()}" if user or password else ""
+    return Server(tls, host, port, authority, credentials)
+
+
+def _without_dots(path: str) -> str:
+    """Resolves the segments ``.`` and ``..``."""
+    if "/." not in path:
+        return path
+    kept: list[str] = []
+    for segment in path.split("/")[1:]:
+        if segment == "..":
+            del kept[-1:]
+        elif segment != ".":
+            kept.append(segment)
+    return "/" + "/".join(kept)
