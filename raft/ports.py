@@ -7,13 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum, StrEnum
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
+from .core.command_state import CommandState
 from .core.entry import Entry, Snapshot
 from .core.errors import FencepostError, StorageError
 from .core.events import Persist
 from .core.messages import Message
 from .core.token import FencingToken
+from .values import json_or_text
 
 # -- time and randomness ----------------------------------------------------------------------------
 
@@ -142,21 +144,42 @@ class AnswerStatus(IntEnum):
     UNKNOWN = 3
 
 
-class Answer(NamedTuple):
-    """The answer to one submit or propose request. Empty strings and zeros where not applicable."""
-
+class _AnswerFields(NamedTuple):
     request_id: int
     status: int
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
     term: int
     replayed: bool
     state: str
-    """The command's state (``raft.outbox.operation.OperationState``) when it was answered."""
     result: bytes
     code: str
     """An error code for every status but DONE, and for DONE of a command that FAILED or is DEAD."""
     detail: str
     """For NOT_LEADER, the leader's client address if known. Otherwise an error message."""
+
+
+class Answer(_AnswerFields):
+    """The answer to one submit or propose request. Empty strings and zeros where not applicable.
+
+    ``replayed`` means that the id was known already. For a command that did not succeed, ``code`` is an error code and
+    ``detail`` says why. ``index`` and ``term`` name its log entry.
+    """
+
+    __slots__ = ()
+
+    @property
+    def state(self) -> CommandState | Literal["accepted", ""]:
+        """The command's state when it was answered: "accepted" if it is not committed yet, and "" for a proposal."""
+        state: Any = self[5]  # The tuple keeps the string that was sent.
+        return _COMMAND_STATES.get(state, state)
+
+    @property
+    def value(self) -> Any:
+        """``result`` decoded: its JSON value, or its text if it is not JSON, or None if it is empty."""
+        return json_or_text(self.result)
+
+
+_COMMAND_STATES = {state.value: state for state in CommandState}
 
 
 class Connection(Protocol):

@@ -61,6 +61,9 @@ class NodeSection:
     http: str = setting(
         "http", ADDRESS, "host:port for the HTTP API, status page, probes and metrics; disabled if unset", default=""
     )
+    http_require_credential: bool = setting(
+        "http_require_credential", BOOL, "refuse anonymous callers of the HTTP API, on loopback too", default=False
+    )
     insecure: bool = setting("insecure", BOOL, "accept plain connections beyond loopback as safe", default=False)
     log_level: str = setting(
         "log_level", choice("debug", "info", "warning", "error"), "minimum level logged to stderr", default="info"

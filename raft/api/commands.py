@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field
 
-from ..outbox.operation import OperationState
+from ..core.command_state import CommandState
 from ..principal import READ, SUBMIT, Principal
 from .method import Consistency, Int64, Query, QueryReply, Read, Timed, Token, View, change, method
 
@@ -20,7 +20,7 @@ class CommandSummary(Struct, kw_only=True):
     resource: str
     effect: str
     lane: str | None
-    state: OperationState
+    state: CommandState
     index: Int64
     term: Int64
     place: Int64 | UnsetType = UNSET
@@ -31,6 +31,11 @@ class CommandSummary(Struct, kw_only=True):
     finished_ns: Int64 | None
     result: Any
     error: str | None
+
+    @property
+    def value(self) -> Any:
+        """The same as ``result``, under the name that it has in an :class:`Answer`."""
+        return self.result
 
 
 class Transition(Struct):
@@ -85,8 +90,8 @@ class ListCommands(Query[CommandPage], kw_only=True):
     """List commands. `search` is a part of the id and `error` a part of the error, in any letter case. The command
     was submitted from `since_ns` on and before `until_ns`."""
 
-    state: OperationState | None = None
-    states: tuple[OperationState, ...] = ()
+    state: CommandState | None = None
+    states: tuple[CommandState, ...] = ()
     resource: str = ""
     effect: str = ""
     lane: str | None = None
@@ -99,7 +104,7 @@ class ListCommands(Query[CommandPage], kw_only=True):
     after_index: int = 0
 
     @property
-    def wanted_states(self) -> tuple[OperationState, ...]:
+    def wanted_states(self) -> tuple[CommandState, ...]:
         return (self.state,) if self.state else self.states
 
     def admits(self, submitted_ns: int, error: str) -> bool:
@@ -123,7 +128,7 @@ class Decision(Struct, omit_defaults=True):
     id: str
     did: str
     definite: bool
-    state: OperationState
+    state: CommandState
     attempt: int
     error: str | None
     entry_index: Int64 | None = None

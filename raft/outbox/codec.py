@@ -240,11 +240,12 @@ _PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
 
 
 def encode(entry: OutboxEntry) -> bytes:
-    if type(entry) is Command:
+    if isinstance(entry, Command):
         # Unpacking fails if Command gains a field, which therefore cannot be left out of the log by accident.
         operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = entry
         if not not_before_ns and not deadline_ns:  # Omit unset times, so that older versions can read the entry.
             return SUBMIT_HEAD + _ENCODER.encode((operation_id, resource, effect, lane, payload))
+        return SUBMIT_HEAD + _ENCODER.encode(entry)
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 

@@ -2,26 +2,15 @@
 
 from __future__ import annotations
 
-from enum import StrEnum
 from typing import NamedTuple
 
 from msgspec import Struct, field
 
+from ..core.command_state import CommandState
 from ..core.token import FencingToken
 from .codec import digest_fields
 
-
-class OperationState(StrEnum):
-    COMMITTED = "committed"
-    DISPATCHED = "dispatched"
-    RETRY_WAIT = "retry-wait"
-    IN_DOUBT = "in-doubt"
-    SUCCEEDED = "succeeded"
-    FAILED = "failed"
-    DEAD = "dead"
-    """A dead letter: abandoned and definitely not applied. Kept until it is redriven or discarded."""
-    CANCELLED = "cancelled"
-
+OperationState = CommandState
 
 TERMINAL = frozenset({OperationState.SUCCEEDED, OperationState.FAILED, OperationState.DEAD, OperationState.CANCELLED})
 

@@ -14,7 +14,7 @@ from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Guarantee, Resource
 from ...resources.python.adapter import ClaimHook, PythonResource
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
-from ...transport.client.api import id_text
+from ...transport.client.command import id_text
 from ..operation_ids import new_operation_id
 from .definitions import Attached, ResourceFactory, Retry, python_effect
 from .effects import Definer, Effect, result_type_of

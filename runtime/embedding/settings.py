@@ -42,6 +42,8 @@ class NodeSettings:
     """The address that other nodes dial, if ``peer`` is a wildcard or behind NAT."""
     http: str = ""
     """Address for the HTTP API, status page, probes and metrics; empty to disable."""
+    http_require_credential: bool = False
+    """Refuse anonymous callers of the HTTP API, on loopback too."""
     peers: Mapping[str, str] = field(default_factory=dict)
     """The ``peer`` address of every other node, by node id."""
     join: bool = False
@@ -80,6 +82,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             advertise=settings.advertise,
             client=settings.client,
             http=settings.http,
+            http_require_credential=settings.http_require_credential,
             insecure=settings.insecure,
             # Keep per-command lines out of the application's log.
             log_commands=Lines.NONE.value,

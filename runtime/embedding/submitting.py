@@ -26,7 +26,8 @@ from ...raft.logs import get_logger
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
-from ...transport.client.api import Client, id_text
+from ...transport.client.api import Client
+from ...transport.client.command import id_text
 from ...transport.client.uncertainty import after_unknown
 from ..node import ComposedNode
 from .codec import Codec

@@ -22,7 +22,9 @@ class Callers:
         self._backend = backend
         self._trust_all = trust_all
         self._insecure = configuration.node.insecure
-        self._needs_credentials = configuration.tls.enabled and not configuration.tls.allow_plain
+        self._needs_credentials = configuration.node.http_require_credential or (
+            configuration.tls.enabled and not configuration.tls.allow_plain
+        )
         self._own_host = _host_of(configuration.node.http.encode())
 
     def session(self, scope: Scope, headers: dict[bytes, bytes]) -> Session:
@@ -64,7 +66,8 @@ class Callers:
                 next_step="send a client certificate, or Authorization: Bearer TOKEN",
             )
         client, server = scope.get("client") or ("",), scope.get("server") or ("",)
-        # Behind a proxy or a published port, remote callers appear to be local.
+        # Behind a proxy or a published port, remote callers appear to be local. A proxy that adds no header cannot
+        # be recognised, which is what node.http_require_credential is for.
         exposed = (CONNECTION in scope and scope[CONNECTION].port.exposed) or not _PROXY_HEADERS.isdisjoint(headers)
         if not self._insecure and (exposed or not _is_loopback(client[0])):
             raise Unauthenticated(

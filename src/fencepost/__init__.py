@@ -20,10 +20,11 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 __version__ = "0.3.0"
 
 if TYPE_CHECKING:
-    from typing import Self
-    from uuid import UUID
-
+    from .raft.api.commands import CommandDetail, CommandSummary, Transition
+    from .raft.api.members import Member, Membership
+    from .raft.api.status import Status
     from .raft.coordination.token import ScopeToken
+    from .raft.core.command_state import CommandState
     from .raft.core.errors import (
         Busy,
         ChangeRefused,
@@ -65,7 +66,6 @@ if TYPE_CHECKING:
     from .raft.core.level import LevelTooLow, UpgradeRefused
     from .raft.core.token import FencingToken
     from .raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
-    from .raft.outbox import codec as _codec
     from .raft.ports import (
         Answer,
         Answered,
@@ -96,24 +96,11 @@ if TYPE_CHECKING:
     from .transport.client.api import Client
     from .transport.client.backup import Backup
     from .transport.client.claim import LeaseState
+    from .transport.client.command import Command
     from .transport.client.holder import Leader
     from .transport.client.sync import SyncClient
     from .transport.client.sync_holder import SyncLeader
     from .transport.tls.credentials import Credentials
-
-    class Command(_codec.Command):
-        """What a client submits. Clients convert a UUID id to a string, and a dict, list or dataclass to JSON."""
-
-        def __new__(
-            cls,
-            operation_id: str | UUID,
-            resource: str,
-            effect: str,
-            lane: str,
-            payload: object,
-            not_before_ns: int = 0,
-            deadline_ns: int = 0,
-        ) -> Self: ...
 
 
 __all__ = [
@@ -133,8 +120,11 @@ __all__ = [
     "ClusterMismatch",
     "Codec",
     "Command",
+    "CommandDetail",
     "CommandFailed",
     "CommandInvalid",
+    "CommandState",
+    "CommandSummary",
     "Committed",
     "ConfigurationError",
     "Credentials",
@@ -157,6 +147,8 @@ __all__ = [
     "LeaseState",
     "LevelTooLow",
     "LogEntry",
+    "Member",
+    "Membership",
     "ModeRefused",
     "ModeUnsupported",
     "NoEndpoint",
@@ -186,6 +178,7 @@ __all__ = [
     "ScopeToken",
     "StaleLeader",
     "StateMachine",
+    "Status",
     "StorageError",
     "SyncClient",
     "SyncLeader",
@@ -194,6 +187,7 @@ __all__ = [
     "TokenMissing",
     "TooLarge",
     "TransferRefused",
+    "Transition",
     "TransportError",
     "Unauthenticated",
     "UpgradeRefused",
@@ -215,7 +209,10 @@ _HOMES = {
     "ClaimContext": "raft.handlers",
     "Client": "transport.client.api",
     "Codec": "runtime.embedding.codec",
-    "Command": "raft.outbox.codec",
+    "Command": "transport.client.command",
+    "CommandDetail": "raft.api.commands",
+    "CommandState": "raft.core.command_state",
+    "CommandSummary": "raft.api.commands",
     "Committed": "runtime.embedding.values",
     "Credentials": "transport.tls.credentials",
     "Effect": "runtime.embedding.effects",
@@ -231,6 +228,8 @@ _HOMES = {
     "LeaseState": "transport.client.claim",
     "LevelTooLow": "raft.core.level",
     "LogEntry": "runtime.embedding.values",
+    "Member": "raft.api.members",
+    "Membership": "raft.api.members",
     "Node": "runtime.embedding.node",
     "NodeSettings": "runtime.embedding.settings",
     "NodeStatus": "runtime.embedding.values",
@@ -245,9 +244,11 @@ _HOMES = {
     "Retryable": "raft.handlers",
     "ScopeToken": "raft.coordination.token",
     "StateMachine": "runtime.embedding.machine",
+    "Status": "raft.api.status",
     "SyncClient": "transport.client.sync",
     "SyncLeader": "transport.client.sync_holder",
     "TlsSettings": "runtime.tls",
+    "Transition": "raft.api.commands",
     "Unauthenticated": "raft.principal",
     "UpgradeRefused": "raft.core.level",
     "Wait": "raft.ports",

@@ -52,7 +52,7 @@ def test_the_program_is_clean_and_each_mistake_in_it_is_found(tmp_path: Path) ->
     source = PROGRAM.read_text(encoding="utf-8")
     right = tmp_path / "right.py"
     right.write_text(source)
-    files = [right]
+    files = [right, PROGRAM.with_name("client_program.py")]
     for number, (text, (wrong, _)) in enumerate(WRONG.items()):
         assert text in source
         file = tmp_path / f"wrong_{number}.py"
@@ -60,6 +60,7 @@ def test_the_program_is_clean_and_each_mistake_in_it_is_found(tmp_path: Path) ->
         files.append(file)
     said = check(tmp_path, *files)
     assert "right.py" not in said, said
+    assert "client_program.py" not in said, said
     for number, (_, code) in enumerate(WRONG.values()):
         found = re.findall(rf"^wrong_{number}\.py:\d+: error: .*\[([\w-]+)\]$", said, re.MULTILINE)
         assert code in found, f"wrong_{number}: {said}"

@@ -203,6 +203,18 @@ async def test_a_batch_answers_each_line_keeps_lane_order_and_can_be_listed(http
     assert ids == [f"k-{n}" for n in range(19, 9, -1)]
 
 
+async def test_commands_are_listed_by_time_and_error(http):
+    await submit(http, "paid", wait="done")
+    await submit(http, "refused", CREDIT | {"payload": {"cents": -1}}, wait="done")
+
+    async def ids(**query):
+        return [each["id"] for each in (await http.get("v1/commands", params=query)).json()["commands"]]
+
+    assert await ids(error="check CONSTRAINT") == ["refused"]
+    assert await ids(since="2001-01-01T00:00:00+02:00", until="2099-01-01T00:00:00Z") == ["paid", "refused"]
+    assert await ids(since="2099-01-01T00:00:00Z") == await ids(until="2001-01-01T00:00:00Z") == []
+
+
 async def test_events_resume_after_any_id(http):
     def activated(event):
         return event["event"] == "activated"

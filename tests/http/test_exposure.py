@@ -30,6 +30,14 @@ async def test_a_proxys_password_and_a_byte_order_mark_are_ignored(tmp_path):
             assert response.status_code == status
 
 
+async def test_a_credential_can_be_required_on_loopback(tmp_path):
+    async with single_node(tmp_path, node_keys="http_require_credential = true\ninsecure = true") as http:
+        assert (await submit(http, "a")).status_code == (await http.get("v1/cluster")).status_code == 401
+        assert (await http.get("readyz")).status_code == 200
+        http.headers["Authorization"] = f"Bearer {await http.cluster.token('shop', 'submit')}"
+        assert (await submit(http, "a", wait="done")).json()["replayed"] is False
+
+
 @pytest.mark.endure
 async def test_a_plain_node_beyond_loopback_warns_and_forwards_a_token(request, tmp_path):
     if not in_own_network(request):

@@ -7,6 +7,7 @@ import pytest
 from fencepost.raft.api import cluster, commands, credentials, leases, log, members, resources, scopes, status
 from fencepost.raft.api.method import to_wire
 
+from ..house.reference import requests
 from .world import World
 
 
@@ -61,3 +62,21 @@ def test_replies_have_the_fields_of_their_definitions(world):
     old = world.leader()
     assert ask(world, cluster.TransferLeader()).drained
     assert "hands-over" in [each.event for each in ask(world, cluster.GetEvents(), old).happened]
+
+
+def test_the_node_filters_commands_by_time_and_error(world):
+    world.advance(1)
+    world.done(world.leader(), "b")
+    b = ask(world, commands.GetCommand("b"))
+
+    def ids(**filters):
+        return [each.id for each in ask(world, commands.ListCommands(**filters)).commands]
+
+    assert (ids(since_ns=b.submitted_ns), ids(until_ns=b.submitted_ns), ids(error="x")) == (["b"], ["a"], [])
+
+
+def test_every_definition_is_served_and_only_diagnostics_are_stale_by_default(world):
+    served = {name: request.method for name, (request, _) in world.leader().service.router.handlers.items()}
+    del served["registers.read"]
+    assert set(served) == {request.method.name for request in requests()}
+    assert {name for name, method in served.items() if method.consistency == "stale"} == {"status", "events"}

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
+from typing import Any, TypeVar
 
 from ...raft.core.errors import FencepostError
 from ...raft.outbox.codec import Command
 from ...raft.ports import Answer
 
+C = TypeVar("C", bound=Command)
 Start = Callable[[Command], "asyncio.Future[Answer]"]
 
 
@@ -18,7 +20,7 @@ class _Window:
         self._start = start
         self._size = max(1, size)
         # A request keeps its slot until its result is read, so a slow reader slows the source.
-        self.pending: dict[asyncio.Future[Answer], Command] = {}
+        self.pending: dict[asyncio.Future[Answer], Any] = {}
         self.ended: deque[asyncio.Future[Answer]] = deque()
         self.exhausted = False
         self.source_error: Exception | None = None
@@ -61,8 +63,8 @@ class _Window:
 
 
 async def submit_window(
-    start: Start, commands: Iterable[Command] | AsyncIterable[Command], *, window: int
-) -> AsyncIterator[tuple[Command, Answer | FencepostError]]:
+    start: Start, commands: Iterable[C] | AsyncIterable[C], *, window: int
+) -> AsyncIterator[tuple[C, Answer | FencepostError]]:
     """Yield results in completion order. An exception from ``commands`` is raised after all earlier results."""
     state = _Window(start, window)
     source = iter(commands) if isinstance(commands, Iterable) else asyncio.create_task(state.feed(commands))

@@ -7,12 +7,14 @@ import os
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import StrEnum
 from functools import lru_cache
 from typing import NamedTuple
 
 from ...raft.coordination.protocol import TTL_MAX_S, TTL_MIN_S, checked_name
 from ...raft.core.errors import CommandInvalid, FencepostError
+from ...raft.times import Duration
 
 TTL_S = 10.0
 DRIFT = 0.01
@@ -39,10 +41,11 @@ class Terms(NamedTuple):
     """The TTL less the margin. Renewal is due after a third of it, and jeopardy begins after three quarters."""
 
 
-def terms_of(scope: str, ttl_s: float, margin_s: float | None, holder: str, timeout_s: float | None) -> Terms:
+def terms_of(scope: str, ttl_s: Duration, margin_s: Duration | None, holder: str, timeout_s: Duration | None) -> Terms:
     """Raises :class:`CommandInvalid`."""
+    ttl, margin, timeout = (s.total_seconds() if isinstance(s, timedelta) else s for s in (ttl_s, margin_s, timeout_s))
     try:
-        return _terms(scope, ttl_s, margin_s, holder, timeout_s, os.getpid())
+        return _terms(scope, ttl, margin, holder, timeout, os.getpid())
     except TypeError as error:
         raise CommandInvalid(f"scope and holder are strings, and times are numbers: {error}") from error
 

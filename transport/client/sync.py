@@ -11,14 +11,18 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
+from itertools import chain
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from ...raft.api.commands import CommandSummary
 from ...raft.core.errors import FencepostError
-from ...raft.outbox.codec import Command
 from ...raft.ports import Answer, Wait
+from ...raft.times import Duration
 from ..tls.credentials import Credentials
 from .api import Client
+from .bulk import C
 from .claim import TTL_S
+from .listing import Listing
 from .requests import closed_error
 from .sync_holder import SyncLeader, lead_blocking
 
@@ -31,11 +35,18 @@ def _blocking(
 ) -> Callable[Concatenate[SyncClient, P], T]:
     @functools.wraps(method)
     def call(self: SyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        future = self._worker().submit(method(self._client, *args, **kwargs))
-        try:
-            return future.result()
-        finally:
-            future.cancel()  # After KeyboardInterrupt, stop retrying.
+        return self._wait_for(method(self._client, *args, **kwargs))
+
+    return call
+
+
+def _iterating(
+    method: Callable[Concatenate[Client, P], Listing],
+) -> Callable[Concatenate[SyncClient, P], Iterator[CommandSummary]]:
+    @functools.wraps(method)
+    def call(self: SyncClient, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[CommandSummary]:
+        listing = method(self._client, *args, **kwargs)
+        return chain.from_iterable(iter(lambda: self._wait_for(listing.next_page()), []))
 
     return call
 
@@ -47,17 +58,17 @@ class SyncClient:
     background thread and connections on first use. Closing it is optional::
 
         client = SyncClient(["127.0.0.1:7101", "127.0.0.1:7102"])
-        answer = client.submit(Command("op-1", "ledger", "credit", "", b"{}"))
+        answer = client.submit(Command("op-1", "ledger", "credit", payload={"cents": 250}))
     """
 
     def __init__(
         self,
-        endpoints: Sequence[str],
+        endpoints: Sequence[str] | None = None,
         *,
         cluster_id: str = "",
-        connect_timeout_s: float = 2.0,
-        timeout_s: float = 30.0,
-        unreachable_after_s: float | None = None,
+        connect_timeout_s: Duration = 2.0,
+        timeout_s: Duration = 30.0,
+        unreachable_after_s: Duration | None = None,
         credentials: Credentials | None = None,
     ) -> None:
         self._client = Client(
@@ -91,6 +102,13 @@ class SyncClient:
 
     submit = _blocking(Client.submit)
     propose = _blocking(Client.propose)
+    get = _blocking(Client.get)
+    commands = _iterating(Client.commands)
+    status = _blocking(Client.status)
+    members = _blocking(Client.members)
+    add_member = _blocking(Client.add_member)
+    promote_member = _blocking(Client.promote_member)
+    remove_member = _blocking(Client.remove_member)
     cancel = _blocking(Client.cancel)
     redrive = _blocking(Client.redrive)
     resolve = _blocking(Client.resolve)
@@ -105,23 +123,28 @@ class SyncClient:
         self,
         scope: str,
         *,
-        ttl_s: float = TTL_S,
-        margin_s: float | None = None,
+        ttl_s: Duration = TTL_S,
+        margin_s: Duration | None = None,
         holder: str = "",
-        timeout_s: float | None = None,
+        timeout_s: Duration | None = None,
     ) -> AbstractContextManager[SyncLeader]:
         """As :meth:`Client.lead`, except that a loss cannot interrupt the body: see :class:`SyncLeader`."""
         campaign = self._client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
         return lead_blocking(campaign, lambda work: self._worker().submit(work))
 
     def submit_many(
-        self, commands: Iterable[Command], *, wait: Wait = Wait.DONE, window: int = 256, timeout_s: float | None = None
-    ) -> Iterator[tuple[Command, Answer | FencepostError]]:
+        self,
+        commands: Iterable[C],
+        *,
+        wait: Wait = Wait.DONE,
+        window: int = 256,
+        timeout_s: Duration | None = None,
+    ) -> Iterator[tuple[C, Answer | FencepostError]]:
         """As :meth:`Client.submit_many`. ``commands`` is read on the calling thread, so it may use a database."""
-        pending: dict[Future[Answer], Command] = {}
+        pending: dict[Future[Answer], C] = {}
         ended: queue.SimpleQueue[Future[Answer]] = queue.SimpleQueue()
 
-        def drain(keep: int) -> Iterator[tuple[Command, Answer | FencepostError]]:
+        def drain(keep: int) -> Iterator[tuple[C, Answer | FencepostError]]:
             while len(pending) > keep or not ended.empty():
                 future = ended.get()
                 error = future.exception()
@@ -141,6 +164,13 @@ class SyncClient:
         finally:
             for future in pending:
                 future.cancel()
+
+    def _wait_for(self, work: Coroutine[Any, Any, T]) -> T:
+        future = self._worker().submit(work)
+        try:
+            return future.result()
+        finally:
+            future.cancel()  # After KeyboardInterrupt, stop retrying.
 
     def _worker(self) -> _Worker:
         pid = os.getpid()

@@ -1,0 +1,68 @@
+"""A command as programs write it, and its conversion to what the log holds."""
+
+from __future__ import annotations
+
+import time
+from datetime import datetime, timedelta
+from typing import Self
+from uuid import UUID
+
+from ...raft import values
+from ...raft.core.errors import CommandInvalid
+from ...raft.outbox import codec
+from ...raft.times import moment_ns
+
+
+class Command(codec.Command):
+    """A command to submit: ``effect`` is executed on ``resource`` with ``payload``, once for each ``operation_id``.
+
+    Commands with the same resource and ``lane`` execute in order; those without a lane are unordered. The payload is
+    bytes, or a dict, list or dataclass, which is sent as canonical JSON.
+
+    No attempt begins before ``not_before``, or from ``deadline`` on. Each is a ``datetime`` with a time zone, or a
+    ``timedelta`` from now. ``not_before_ns`` and ``deadline_ns`` are the same in nanoseconds since the Unix epoch.
+    """
+
+    __slots__ = ()
+
+    def __new__(
+        cls,
+        operation_id: str | UUID,
+        resource: str,
+        effect: str,
+        lane: str = "",
+        payload: object = b"{}",
+        not_before_ns: int = 0,
+        deadline_ns: int = 0,
+        *,
+        not_before: datetime | timedelta | None = None,
+        deadline: datetime | timedelta | None = None,
+    ) -> Self:
+        if not_before is not None or deadline is not None:
+            if (not_before is not None and not_before_ns) or (deadline is not None and deadline_ns):
+                raise CommandInvalid("a time is given twice", next_step="leave out the argument that ends in _ns")
+            now_ns = time.time_ns()
+            not_before_ns = not_before_ns or moment_ns(not_before, now_ns)
+            deadline_ns = deadline_ns or moment_ns(deadline, now_ns)
+        return tuple.__new__(cls, (operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns))
+
+
+def id_text(operation_id: object) -> str:
+    """An operation id as a string. Raises :class:`CommandInvalid` for anything but a string or a UUID."""
+    if isinstance(operation_id, UUID):
+        return str(operation_id)
+    if not isinstance(operation_id, str):
+        raise CommandInvalid(f"an operation id is a string or a UUID, not {type(operation_id).__name__}")
+    return str.__str__(operation_id)  # The plain value of a subclass, such as an enum member.
+
+
+def converted(command: codec.Command) -> codec.Command:
+    """The command with its id as a string and its payload as bytes. Raises :class:`CommandInvalid`."""
+    payload: object = command.payload
+    if isinstance(payload, str):
+        raise CommandInvalid("the payload is a string", next_step="pass JSON text as bytes, or pass a dict")
+    try:
+        data = bytes(payload) if isinstance(payload, bytes | bytearray | memoryview) else values.encode(payload)
+    except values.InvalidValue as error:
+        raise CommandInvalid(f"payload: {error}") from error
+    return command._replace(operation_id=id_text(command.operation_id), payload=data)
