@@ -122,6 +122,8 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"resolve {content['id']} as {content['finding']}" + _note(content)
         case "expiry":
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
+        case "pause":
+            return f"{'pause' if content['paused'] else 'resume'} {content['resource']}" + _note(content)
         case "uncertain":
             return f"possibly executed at {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "level" | "token.create" | "token.revoke" | "cert.revoke":

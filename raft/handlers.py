@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from .core.errors import FencepostError, Outcome
 from .core.token import FencingToken
+from .times import Duration, seconds
 
 
 class Retryable(FencepostError):
@@ -14,10 +16,25 @@ class Retryable(FencepostError):
 
     Raise it for a refused connection, a full queue, or HTTP 429 or 503. Do not raise it for a timeout after sending:
     that outcome is unknown, which any ordinary exception reports.
+
+    ``after_s`` is the pause that the target asked for, as with ``Retry-After``. This command waits at least that long,
+    and the resource's other commands are held back too, for up to a minute.
     """
 
     code = "EFFECT_RETRYABLE"
     outcome = Outcome.RETRY
+
+    def __init__(
+        self,
+        message: str = "the handler asked for a retry",
+        *,
+        after_s: Duration = 0,
+        tried: Sequence[str] = (),
+        next_step: str = "",
+        outcome: Outcome | None = None,
+    ) -> None:
+        super().__init__(message, tried=tried, next_step=next_step, outcome=outcome)
+        self.after_s = max(seconds(after_s), 0)
 
 
 class Permanent(FencepostError):

@@ -321,7 +321,8 @@ class Resource(Protocol):
     :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
     for an outage. Other exceptions count against the command that causes them.
 
-    Three members are optional. ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async
+    Four members are optional. ``remedy(error)``: what an operator can do about an outcome's error, or "".
+    ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async
     revoke(token)``: cancels the work of a deposed leader. ``no_modes``: two strings, why it is not a
     :class:`ModalResource` and what to do instead.
     """

@@ -24,11 +24,13 @@ from ..raft.effects.runtime import EffectsRuntime
 from ..raft.logs import get_logger
 from ..raft.node.access.gate import Gate
 from ..raft.node.admin.backup import BackupCalls
+from ..raft.node.admin.calls import require_leader
 from ..raft.node.admin.commands import CommandCalls
 from ..raft.node.admin.credentials import CredentialCalls
 from ..raft.node.admin.levels import FeatureLevels
 from ..raft.node.admin.log import LogCalls
 from ..raft.node.admin.members import MemberCalls
+from ..raft.node.admin.pauses import PauseCalls
 from ..raft.node.admin.queries import NodeQueries
 from ..raft.node.admin.transfer import TransferCalls
 from ..raft.node.apply.divergence import DivergenceWatch
@@ -170,6 +172,7 @@ class AssembledNode:
             policies=settings.retry_policies,
             activation_policies=settings.activation_policies,
             dispatch_policies=settings.dispatch_policies,
+            pauses=lambda: self.applier.cluster.pauses,
             retention=settings.retention,
             runtime=self.runtime,
             clock=self.clock,
@@ -304,6 +307,13 @@ class AssembledNode:
             CommandCalls(loop, self.machine, lambda: effects.acting, leader_address=address),
             MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
+            PauseCalls(
+                self.applier.cluster,
+                self.levels,
+                lambda: require_leader(loop, address),
+                effects.has_resource,
+                effects.pause_report,
+            ),
             ScopeCalls(self.leases, quorum),
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from math import ceil
 from typing import Any
 
 from ..raft.core.options import SECOND, Options
@@ -18,6 +19,7 @@ from ..raft.node.runner import ThreadRunner
 from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
 from ..raft.principal import Certificate
+from ..resources.common.registration import BURST_NS
 from ..storage.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.client.api import Client
@@ -216,6 +218,8 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
             slow_start=each.slow_start,
             horizon_ns=each.dispatch_horizon_ns,
             on_dead=OnDead(each.on_dead_name),
+            interval_ns=each.interval_ns or 0,
+            burst=each.burst or (ceil(BURST_NS / each.interval_ns) if each.interval_ns else 1),
         )
     return Settings(
         options=options,

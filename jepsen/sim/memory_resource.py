@@ -188,7 +188,7 @@ class FakeResource:
         except Permanent as error:
             return failed(error.message)
         except Retryable as error:
-            return AttemptOutcome(AttemptStatus.RETRY, b"", error.message, False)
+            return AttemptOutcome(AttemptStatus.RETRY, b"", error.message, False, int(error.after_s * 1e9))
         accepted = AcceptedOperation(
             len(store.operations) + 1,
             self.name,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from ..principal import READ
-from .method import Method, Request, Token, change, method
+from ..principal import READ, Principal
+from .method import Method, Request, Timed, Token, change, method
 
 
 class Fence(Struct):
@@ -90,3 +90,34 @@ class ReleaseResource(Request[Release]):
 
     def rule(self) -> Method:
         return self.method if self.owner else Method(self.method.name, READ)
+
+
+class Paused(Struct):
+    """`in_flight` attempts had already started, and `in_flight_ids` names the first hundred of them."""
+
+    resource: str
+    paused: bool
+    changed: bool
+    waiting: int
+    in_flight: int
+    in_flight_ids: list[str]
+    warnings: list[str]
+
+
+class PauseRequest(Timed[Paused]):
+    name: str
+    note: str = ""
+    by: str = ""
+
+    def sent_by(self, principal: Principal) -> None:
+        self.by = str(principal)
+
+
+@change("resource.pause", idempotent=True)
+class PauseResource(PauseRequest):
+    """Start no more attempts at a resource, on any leader. Submissions are still accepted."""
+
+
+@change("resource.resume", idempotent=True)
+class ResumeResource(PauseRequest):
+    """End the pause of a resource."""

@@ -9,6 +9,7 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 from ..principal import READ, Principal
 from .cluster import Election
+from .health import Health, Pause
 from .method import Consistency, Query, QueryReply, Token, View, method
 from .resources import Mode
 
@@ -65,6 +66,9 @@ class ResourceStatus(Struct, kw_only=True):
     stale_refusals: int
     fence_mode: Mode | None
     last_error: str
+    health: Health | None = None
+    """Only the leader has a reading."""
+    pause: Pause | None = None
 
 
 class RefusedRow(Struct):

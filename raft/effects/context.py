@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from ..api.health import Pause
 from ..core.token import FencingToken
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
@@ -36,6 +37,8 @@ class EffectsContext:
     node_loop: NodeLoop
     machine: OutboxMachine
     resources: dict[str, ManagedResource]
+    pauses: Callable[[], Mapping[str, Pause]]
+    """The replicated pauses, by resource."""
     retention: Retention
     runtime: EffectsRuntime
     clock: Clock

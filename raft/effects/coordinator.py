@@ -8,7 +8,8 @@ from functools import partial
 from typing import Any
 
 from ..api import resources as api
-from ..api.method import Reply, Token, serves
+from ..api.health import Pause
+from ..api.method import Reply, Token, serves, to_wire
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
@@ -23,6 +24,7 @@ from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
 from .context import EffectsContext, ManagedResource
+from .explanations import own_reason, pause_warnings
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .modes import ModeCalls, seen_json
@@ -54,6 +56,7 @@ class EffectsCoordinator:
         loop: asyncio.AbstractEventLoop,
         activation_policies: Mapping[str, ActivationPolicy],
         dispatch_policies: Mapping[str, DispatchPolicy],
+        pauses: Callable[[], Mapping[str, Pause]],
         retention: Retention,
     ) -> None:
         """``holder`` identifies this process, also across restarts. Missing policies take their defaults."""
@@ -94,6 +97,7 @@ class EffectsCoordinator:
             node_loop=node_loop,
             machine=machine,
             resources=self._managed,
+            pauses=pauses,
             retention=retention,
             runtime=self._runtime,
             clock=clock,
@@ -230,26 +234,39 @@ class EffectsCoordinator:
                 "stale_refusals": self.stale_refusals[name],
                 "fence_mode": seen_json(resource),
                 "last_error": "",
+                "health": None,
+                "pause": to_wire(self._context.pauses().get(name)),
             }
             if self._tenure is not None:
                 body[name].update(self._tenure.status(name))
         return body
 
     def waiting_reason(self, operation: Operation) -> str:
-        """Why an unfinished command is not executing; empty if there is no known reason."""
+        """Why an unfinished command has not finished, and when it is tried next."""
         resource = self._resources.get(operation.resource)
         if resource is None:
             return f"this node has no resource {operation.resource!r}"
         if operation.effect not in resource.effects:
             return f"this node's resource {operation.resource!r} has no effect {operation.effect!r}"
         if self._tenure is None:
-            return ""
-        if operation.not_before_ns > self._node_loop.cluster_time_ns():
-            return "its not-before time has not been reached"
-        status = self._tenure.status(operation.resource)
-        if status["activation"] != ActivationState.ACTIVE.value:
-            return f"resource {operation.resource!r} is {status['activation']}: {status['last_error']}".rstrip(": ")
-        return ""
+            paused = operation.resource in self._context.pauses()
+            return f"resource {operation.resource!r} is paused" if paused else "only the leader knows what it waits for"
+        session, now_ns = self._tenure.session(operation.resource), self._node_loop.cluster_time_ns()
+        return own_reason(operation, now_ns) or (session.waiting_reason(operation, now_ns) if session else "")
+
+    def has_resource(self, name: str) -> bool:
+        return name in self._resources
+
+    def pause_report(self, name: str, changed: bool) -> api.Paused:
+        """What a pause or resumption that has just been applied means for a resource's commands."""
+        session = self._tenure.session(name) if self._tenure else None
+        paused, pending = name in self._context.pauses(), self._machine.pending.get(name, {})
+        running, warnings = session.dispatcher.ids_in_flight() if session else [], []
+        if session and paused:
+            now_ns = self._node_loop.cluster_time_ns()
+            warnings = pause_warnings(pending.values(), session.dispatcher.retry_horizon_ns, now_ns)
+        waiting = max(len(pending) - len(running), 0)
+        return api.Paused(name, paused, changed, waiting, len(running), running[:100], warnings)
 
     @serves(api.GetFences)
     def fences(self, request: api.GetFences, reply: Reply[api.Fences]) -> None:

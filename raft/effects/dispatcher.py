@@ -14,12 +14,14 @@ from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.transitions import Verdict
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee
 from .authority import Authority
-from .batch import Batch, attempt_of, checked, in_parts, is_definite, text_of
+from .batch import Batch, attempt_of, checked, in_parts, is_definite, storable, text_of
 from .blame import OUTAGES, Suspects, diagnose
 from .context import EffectsContext, ManagedResource
+from .health import HealthTracker
 from .policy import OnDead, age_ns, judge
 from .proposing import propose
 from .queue import DispatchQueue
+from .throttle import Throttle
 
 BUSY_NS = 50_000_000
 """For this long after a successful batch, more are expected and log writes are worth sharing."""
@@ -69,13 +71,22 @@ class Dispatcher:
         self._paced_until_ns = 0
         self._suspects = Suspects()
         horizons = (dispatch_policy.horizon_ns, getattr(resource, "retry_horizon_ns", 0))
-        self._retry_horizon_ns: int = min(filter(None, horizons), default=0)
+        self.retry_horizon_ns: int = min(filter(None, horizons), default=0)
+        self.throttle = Throttle(dispatch_policy, self._cluster_time_ns())
+        self.health = HealthTracker(resource.name, self._cluster_time_ns())
         self._batches: set[Batch] = set()
         """Started, and their outcomes not yet applied."""
 
     @property
     def in_flight(self) -> int:
         return sum(len(batch.operations) for batch in self._batches)
+
+    def ids_in_flight(self) -> list[str]:
+        return sorted(each.operation_id for batch in self._batches for each in batch.operations)
+
+    @property
+    def paused(self) -> bool:
+        return self._resource.name in self._context.pauses()
 
     def suspend(self) -> None:
         """Start nothing more. Running effects are left to the resource's fence."""
@@ -109,6 +120,8 @@ class Dispatcher:
         queue = self.queue
         if queue.is_empty:
             return 0  # The common case, checked on every turn.
+        if self.paused:
+            return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now)
         if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
@@ -118,8 +131,16 @@ class Dispatcher:
         while queue.has_ready and self._running + others < self._concurrency():
             if not self._authority.valid():
                 break
-            operations = queue.take(min(self._batch_max, self._resource.batch_limit), self._suspects.isolated)
+            allowed = self.throttle.allowance(cluster_now, self._running)
+            if not allowed:  # Otherwise the slow start limits it, and the end of a call brings the next turn.
+                if (due_ns := self.throttle.ready_at_ns()) > cluster_now:
+                    return min(due_ns, queue.next_wake_ns() or due_ns)
+                break
+            if self.throttle.backing_off:
+                queue.prefer_untried(newest=self.throttle.probes % 2 == 1)
+            operations = queue.take(min(self._batch_max, self._resource.batch_limit, allowed), self._suspects.isolated)
             if operations:  # Empty if everything that was ready has finished meanwhile.
+                self.throttle.started(len(operations), cluster_now)
                 batch = self._start(operations)
                 self._paced_until_ns = now + PACE_NS if batch.deferred else 0
         return queue.next_wake_ns()
@@ -198,7 +219,7 @@ class Dispatcher:
             self._executing -= 1
             self._managed.executing -= 1
             self._proposer.wake()
-            self._executed(batch, outcomes, error)
+            self._executed(batch, outcomes, error, called=True)
 
         self._executing += 1
         self._managed.executing += 1
@@ -224,8 +245,10 @@ class Dispatcher:
             return "an attempt may have been applied, and its idempotency key may have expired"
         return ""
 
-    def _executed(self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
-        """Handle the result of ``execute``, on the node's loop."""
+    def _executed(
+        self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None, *, called: bool = False
+    ) -> None:
+        """Handle a batch's outcomes, on the node's loop. ``called``: they come from the resource."""
         if isinstance(error, StaleLeader | DuplicateGeneration):
             # This leader is deposed. The commands have not failed: its successor has them.
             if isinstance(error, StaleLeader):
@@ -239,10 +262,21 @@ class Dispatcher:
         batch.outcomes = outcomes
         self._suspects.answered(batch.attempts, outcomes)
         self._managed.measures.judged(outcomes)
+        if called:
+            self._observe(batch, error)
         if isinstance(error, ResourceUnavailable | FenceError):
             self._on_trouble(error)
         self._propose_outcomes(batch)
         self._proposer.wake()
+
+    def _observe(self, batch: Batch, error: BaseException | None) -> None:
+        now = self._cluster_time_ns()
+        if self.throttle.ended(batch.operations, batch.outcomes, now):
+            self._batch_max = self._dispatch_policy.slow_start
+        if text := self.health.record(batch.operations, batch.outcomes, now):
+            remedy = getattr(error, "next_step", "") or getattr(self._resource, "remedy", lambda _: "")(text)
+            if remedy:
+                self.health.note_error(text, storable(str(remedy)), now)
 
     def _outcome_of(self, batch: Batch, error: BaseException) -> AttemptOutcome:
         """What an exception from ``execute`` means for each attempt of the batch."""
@@ -287,7 +321,7 @@ class Dispatcher:
                 suspended=self._suspended,
                 unheard=batch.unheard or self._may_be_missing(operation, outcome, refusal_tells),
                 refusal_tells=refusal_tells,
-                horizon_ns=0 if batch.crashed else self._retry_horizon_ns,
+                horizon_ns=0 if batch.crashed else self.retry_horizon_ns,
             )
             for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
         ]
@@ -383,7 +417,9 @@ class Dispatcher:
                 and operation.token == self._authority.token
                 for operation, attempt in zip(batch.operations, batch.attempts, strict=True)
             )
-            if live:
+            if live and self.paused:
+                self._give_back(batch, "")
+            elif live:
                 self._execute(batch)
             else:
                 self._give_back(batch, "its dispatch was overtaken")

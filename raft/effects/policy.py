@@ -69,6 +69,10 @@ class DispatchPolicy:
     """A possibly applied command goes in doubt this long after its first attempt, because the resource may have
     forgotten its idempotency key. 0: no limit."""
     on_dead: OnDead = OnDead.CONTINUE
+    interval_ns: int = 0
+    """The rate limit, as the mean time between two attempts; 0 for none."""
+    burst: int = 1
+    """How many attempts the rate limit lets start at once after a quiet time."""
 
     def is_past_horizon(self, operation: Operation, cluster_time_ns: int) -> bool:
         """Whether the resource could mistake another attempt for a new operation."""

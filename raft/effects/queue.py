@@ -22,6 +22,7 @@ _RETRY_WAIT = OperationState.RETRY_WAIT
 _DEAD = OperationState.DEAD
 
 BLOCKED_LANES_SHOWN = 10
+PROBE_SEARCH_MAX = 1000
 BATCH_BYTES_MAX = 16 << 20
 """A batch ends once its payloads reach this size, because they are hashed and archived on the node's loop."""
 
@@ -221,9 +222,31 @@ class DispatchQueue:
         self.may_collect = 0 if backlog else limit
         return batch
 
-    def _head_id(self, item: Operation | str) -> str:
+    def _head(self, item: Operation | str) -> Operation | None:
         waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
-        return waiting[0].operation_id if waiting else ""
+        return waiting[0] if waiting else None
+
+    def _head_id(self, item: Operation | str) -> str:
+        return head.operation_id if (head := self._head(item)) else ""
+
+    def prefer_untried(self, *, newest: bool) -> None:
+        """Move a command that has not failed yet to the front. It makes a better probe than one that may be bad."""
+        for item in islice(reversed(self._ready) if newest else self._ready, PROBE_SEARCH_MAX):
+            if (head := self._head(item)) and not head.error:
+                self._ready.move_to_end(item, last=False)
+                return
+
+    def behind(self, operation: Operation) -> str:
+        """What the operation waits for in its lane; empty if nothing is ahead of it."""
+        name = operation.lane
+        if not name or operation in self._taken:
+            return ""
+        if name in self._dead:
+            return f"the dead letter {next(iter(self._dead[name].values())).operation_id!r}"
+        if name in self._busy:
+            return "a running attempt"
+        head = self._head(name)
+        return "" if head is None or head is operation else f"{head.operation_id!r} ({head.state})"
 
     def _may_start(self, operation: Operation) -> bool:
         return due_of(operation) <= self._now_ns and self.startable(operation)

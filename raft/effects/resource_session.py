@@ -7,15 +7,19 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from ..api.health import Health
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ..logs import get_logger
 from ..outbox.codec import Activation
+from ..outbox.operation import Operation
 from ..ports import Fence
+from ..values import suggested
 from .activation import ActivationState
 from .authority import Authority
 from .batch import checked_fence, text_of
 from .context import EffectsContext
 from .dispatcher import Dispatcher
+from .explanations import in_words, oldest_due
 from .in_doubt import InDoubtResolver
 from .policy import STEP_DOWNS_MAX
 from .proposing import propose
@@ -26,6 +30,8 @@ _LOG = get_logger("fencepost.effects")
 
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0
+ASSESS_NS = 500_000_000
+"""How often the health is derived anew. This also keeps it from flapping in the log."""
 
 
 class ResourceSession:
@@ -51,7 +57,7 @@ class ResourceSession:
         self._log_fields: dict[str, Any] = {"resource": name, "token": str(authority.token)}
         self.resource = managed.resource
         self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded)
-        self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
+        self.resolver = InDoubtResolver(context, managed, authority, self._may_query, self._trouble)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self.enter(ActivationState.ELECTED)
         self.filled = False
@@ -64,6 +70,8 @@ class ResourceSession:
         self.retry: asyncio.TimerHandle | None = None
         self.overdue: asyncio.TimerHandle | None = None
         self.last_error = ""
+        self._was_paused = False
+        self._assess_at_ns = 0
 
     def enter(self, state: ActivationState) -> None:
         self.state = state
@@ -75,6 +83,8 @@ class ResourceSession:
             self.dispatcher.queue.died(operation)
         for operation in self._context.machine.pending.get(self.name, {}).values():
             self.dispatcher.queue.offer(operation)
+            if operation.error:  # The resource may still be in the trouble that the previous leader had with it.
+                self.dispatcher.throttle.start_slowly()
 
     def activate(self, draining: bool) -> bool:
         """Called when the activation entry is applied. Returns whether the resource became active."""
@@ -83,7 +93,7 @@ class ResourceSession:
         self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
         if not draining:
             self.dispatcher.resume()
-        self._managed.step_downs = 0
+        self._managed.step_downs = self._assess_at_ns = 0
         self._cancel_timers()
         self.resolver.consider(self._context.machine.pending.get(self.name, {}).values())
         _LOG.info("resource active", **self._log_fields)
@@ -102,6 +112,61 @@ class ResourceSession:
 
     def _is_active(self) -> bool:
         return self.state in (ActivationState.ACTIVE, ActivationState.DRAINING)
+
+    def _may_query(self) -> bool:
+        return self._is_active() and not self.dispatcher.paused
+
+    def pump(self, now_ns: int) -> int:
+        """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
+        if self._was_paused != self.dispatcher.paused:
+            self._was_paused, self._assess_at_ns = self.dispatcher.paused, 0
+            if not self._was_paused:
+                self.dispatcher.throttle.probe_now()
+                self.dispatcher.throttle.start_slowly()
+                self.resolver.consider(())
+        if now_ns >= self._assess_at_ns:
+            self._assess(now_ns)
+        return self.dispatcher.pump()
+
+    def _assess(self, now_ns: int) -> None:
+        self._assess_at_ns = now_ns + ASSESS_NS
+        throttle, waiting = self.dispatcher.throttle, bool(self._context.machine.pending.get(self.name))
+        unreachable = bool(self.last_error) and not self._is_active()
+        self.dispatcher.health.update(
+            now_ns,
+            paused=self.dispatcher.paused,
+            failing=unreachable or (waiting and len(throttle.failing) > 1 and now_ns >= throttle.held_until_ns),
+            held=now_ns < throttle.held_until_ns,
+            waiting=waiting,
+        )
+
+    def health(self, now_ns: int) -> Health:
+        health, throttle = self.dispatcher.health.reading(now_ns), self.dispatcher.throttle
+        if oldest := oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns):
+            health.oldest_id, health.oldest_ns = oldest.operation_id, max(oldest.submitted_ns, oldest.not_before_ns)
+            if (throttle.backing_off or now_ns < throttle.held_until_ns) and not self.dispatcher.paused:
+                health.next_try_ns = max(throttle.ready_at_ns(), now_ns)
+        return health
+
+    def waiting_reason(self, operation: Operation, now_ns: int) -> str:
+        """Why a command that is due by its own times is not running, and when it is tried next."""
+        name, throttle = f"resource {self.name!r}", self.dispatcher.throttle
+        until = in_words(throttle.ready_at_ns() - now_ns)
+        if self.dispatcher.paused:
+            return f"{name} is paused, until  {suggested('resource resume', self.name)}"
+        if self.state is not ActivationState.ACTIVE:
+            return f"{name} is {self.state.value}: {self.last_error}".rstrip(": ")
+        if ahead := self.dispatcher.queue.behind(operation):
+            return f"it is behind {ahead} in lane {operation.lane!r}"
+        if operation.next_try_ns > max(now_ns, throttle.ready_at_ns()):
+            return f"its last attempt did not succeed; the next is in {in_words(operation.next_try_ns - now_ns)}"
+        if now_ns < throttle.held_until_ns:
+            return f"{name} has asked for a pause, which ends in {until}"
+        if throttle.backing_off:
+            return f"every call to {name} fails, so it gets one command at a time; the next in {until}"
+        if self._managed.dispatch_policy.interval_ns:
+            return f"it is queued behind the rate limit of {name}"
+        return f"it is queued, and starts as soon as {name} has a call free"
 
     def _succeeded(self) -> None:
         self.claim_failures = 0
@@ -171,6 +236,9 @@ class ResourceSession:
             return
         self.dispatcher.suspend()
         self.last_error = text_of(error)
+        remedy = getattr(error, "next_step", "") or "check the resource and its settings"
+        self.dispatcher.health.note_error(self.last_error, remedy, self._context.node_loop.cluster_time_ns())
+        self._assess_at_ns = 0
         if isinstance(error, WrongCluster) and error.next_step:
             self.last_error += f"; {error.next_step}"
         if isinstance(error, StaleLeader):

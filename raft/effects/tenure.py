@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ..api.method import to_wire
 from ..core.entry import Entry
 from ..core.token import token_json
 from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, Election
@@ -139,6 +140,9 @@ class Tenure:
         else:
             heard(None)
 
+    def session(self, name: str) -> ResourceSession | None:
+        return self._sessions.get(name)
+
     def has(self, name: str) -> bool:
         return name in self._sessions
 
@@ -162,8 +166,9 @@ class Tenure:
         if self.recovered and self._sessions:  # Without resources there is nothing to retain.
             self._deadlines.settle(self._context.retention)
         earliest = self._deadlines.pump(self._context.node_loop.cluster_time_ns()) if self.recovered else 0
+        now_ns = self._context.node_loop.cluster_time_ns()
         for session in self._sessions.values():
-            wake_ns = session.dispatcher.pump()
+            wake_ns = session.pump(now_ns)
             if wake_ns and (not earliest or wake_ns < earliest):
                 earliest = wake_ns
         for session in self._sessions.values():
@@ -230,4 +235,5 @@ class Tenure:
             "in_flight": session.dispatcher.in_flight,
             "blocked_lanes": session.dispatcher.queue.blocked_lanes(),
             "last_error": session.last_error,
+            "health": to_wire(session.health(self._context.node_loop.cluster_time_ns())),
         }

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from importlib.util import find_spec
+from math import ceil
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from ...raft.times import FOREVER_NS
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger import Ledger
-from .settings import BOOL, DURATION, PAUSE, choice, count, setting, settings_of
+from .settings import BOOL, DURATION, PAUSE, Kind, choice, count, parse_duration, setting, settings_of, show
 
 
 class Finding(NamedTuple):
@@ -24,6 +28,23 @@ class Finding(NamedTuple):
     text: str
     warning: bool = False
     """For what may be different where the node runs, such as its environment."""
+
+
+def _parse_rate(value: Any, _folder: Path) -> int:
+    """The time between two attempts, in nanoseconds."""
+    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*/\s*([0-9.]*)\s*([a-z]+)", str(value).strip().lower())
+    if found and float(found[1]):
+        with suppress(ValueError):
+            period_ns = parse_duration((found[2] or "1") + _RATE_UNITS.get(found[3], found[3]))
+            if 0 < (interval_ns := ceil(period_ns / float(found[1]))) <= FOREVER_NS:
+                return interval_ns
+    raise ValueError(f'{show(value)} is not a rate above zero such as "20/s", "600/m" or "500/10m"')
+
+
+_RATE_UNITS = {"sec": "s", "second": "s", "min": "m", "minute": "m", "hour": "h", "day": "d"}
+RATE = Kind("rate", _parse_rate)
+BURST_NS = SECOND // 20
+"""The default burst holds the attempts of this time, so that late timers do not lower the rate."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,6 +103,15 @@ class ResourceSettings(ABC):
     )
     calls_at_once: int = setting(
         "calls_at_once", count(0, 10_000), "maximum concurrent calls; 0 for the kind's own limit", default=0
+    )
+    interval_ns: int | None = setting(
+        "rate", RATE, 'the most attempts per time, retries included, such as "20/s" or "500/10m"', default=None
+    )
+    burst: int | None = setting(
+        "burst",
+        count(1, 1_000_000),
+        "attempts that `rate` lets start at once after a quiet time; if unset, those of 50 ms",
+        default=None,
     )
 
     @property

@@ -216,7 +216,7 @@ class PythonResource(LocalFenceAdapter):
         try:
             result = await call.run(threads, timeout_s, partial(self._track, attempt.operation_id))
         except Retryable as error:
-            return again(error.message)
+            return again(error.message)._replace(pause_ns=int(getattr(error, "after_s", 0) * 1e9))
         except Permanent as error:
             return failed(error.message)
         except (Interrupted, HandlerCrashed) as error:

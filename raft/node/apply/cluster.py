@@ -1,4 +1,4 @@
-"""The cluster's own state machine: its feature level, tokens and revoked certificates. Entries and state are JSON."""
+"""The cluster's own state machine: its feature level, tokens, revocations and pauses. Entries and state are JSON."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from ...api.health import Pause
 from ...core.entry import Entry
 from ...core.errors import StorageCorrupt, UnknownEntry
 from ...core.level import FIRST_VERSIONS, check_supported
@@ -34,7 +35,16 @@ class RevokeCertificate(msgspec.Struct, frozen=True, tag="cert.revoke"):
     serial: str
 
 
-ClusterChange = RaiseLevel | CreateToken | RevokeToken | RevokeCertificate
+class SetPause(msgspec.Struct, frozen=True, tag="pause"):
+    """From feature level 3."""
+
+    resource: str
+    paused: bool
+    by: str
+    note: str
+
+
+ClusterChange = RaiseLevel | CreateToken | RevokeToken | RevokeCertificate | SetPause
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -57,6 +67,8 @@ class ClusterState(_Level):
     """By name."""
     revoked: dict[str, int] = {}
     """The time of each revocation, by certificate serial number."""
+    pauses: dict[str, Pause] | msgspec.UnsetType = msgspec.UNSET
+    """By resource. Unset until the first pause, so that the state of earlier levels is encoded as before."""
 
 
 encode_change = msgspec.json.Encoder().encode
@@ -93,8 +105,13 @@ class ClusterMachine:
     def level(self) -> int:
         return self.state.level
 
+    @property
+    def pauses(self) -> dict[str, Pause]:
+        return self.state.pauses or {}
+
     def apply(self, entry: Entry) -> bool:
-        """Returns False for a token that cannot be created (name taken, too many) or revoked (no such name)."""
+        """Returns False for a token that cannot be created (name taken, too many) or revoked (no such name), and for a
+        pause or resumption that changes nothing."""
         change = decode_change(entry)
         state = self.state
         self.changes += 1
@@ -111,6 +128,12 @@ class ClusterMachine:
                 return state.tokens.pop(name, None) is not None
             case RevokeCertificate(serial):
                 state.revoked.setdefault(serial, entry.time_ns)
+            case SetPause(resource, paused, by, note):
+                if paused == (resource in self.pauses):
+                    return False
+                state.pauses = {name: each for name, each in self.pauses.items() if name != resource}
+                if paused:
+                    state.pauses[resource] = Pause(entry.time_ns, by, note)
         return True
 
     def state_digest(self) -> bytes:

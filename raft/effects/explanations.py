@@ -1,0 +1,55 @@
+"""Tells an operator why a command waits, and what a pause puts at risk. Every scan here is bounded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+
+from ..core.options import SECOND
+from ..outbox.operation import Operation, OperationState
+from .policy import began_ns
+
+SCANNED_MAX = 20_000
+
+
+def in_words(duration_ns: int) -> str:
+    seconds = max(duration_ns, 0) / SECOND
+    for unit, length in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.1f} s"
+
+
+def own_reason(operation: Operation, now_ns: int) -> str:
+    """Why a command waits regardless of its resource and lane; empty if it is due."""
+    if operation.state is OperationState.IN_DOUBT:
+        return "it is in doubt, and is not tried again until it is resolved"
+    if operation.state is OperationState.DISPATCHED:
+        return f"attempt {operation.attempt} is running"
+    if operation.not_before_ns > now_ns:
+        return "its not-before time has not been reached"
+    if 0 < operation.deadline_ns <= now_ns:
+        return "its deadline has passed, so it is not tried again"
+    return ""
+
+
+def oldest_due(pending: Iterable[Operation], now_ns: int) -> Operation | None:
+    return next((each for each in islice(pending, SCANNED_MAX) if each.not_before_ns <= now_ns), None)
+
+
+def pause_warnings(pending: Iterable[Operation], horizon_ns: int, now_ns: int) -> list[str]:
+    """The first deadline and the first horizon that a pause would cross. Both keep running."""
+    operations = [each for each in islice(pending, SCANNED_MAX) if each.state is not OperationState.IN_DOUBT]
+    deadlines = [(each.deadline_ns, each.operation_id) for each in operations if each.deadline_ns]
+    attempted = (each for each in operations if each.attempt or each.unsure)
+    horizons = [(began_ns(each) + horizon_ns, each.operation_id) for each in attempted] if horizon_ns else []
+    warnings = []
+    for what, times, consequence in (
+        ("deadline", deadlines, "it is not executed after that"),
+        ("retry horizon", horizons, "after that it goes in doubt if an attempt may have been applied"),
+    ):
+        if times:
+            at_ns, operation_id = min(times)
+            others = f" (the first of {len(times):,})" if len(times) > 1 else ""
+            warnings.append(f"the {what} of {operation_id!r}{others} ends in {in_words(at_ns - now_ns)}; {consequence}")
+    return warnings

@@ -1,0 +1,114 @@
+"""The health of a resource, as its leader sees it. It is the same for all kinds, and never affects readiness."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from ..api.health import Health, HealthState
+from ..core.options import SECOND
+from ..logs import get_logger
+from ..outbox.operation import Operation
+from ..ports import AttemptOutcome, AttemptStatus
+from ..values import suggested
+from .throttle import is_transient_failure
+
+_LOG = get_logger("fencepost.effects")
+
+WINDOW_S = 60
+"""The error rate covers this many seconds, and a reading is stale after this long without a call."""
+DEGRADED_SHARE = 0.05
+"""The share of transient failures from which a resource is degraded. It is ok again below half of that."""
+RECENT_S = 10
+"""That share covers only this many seconds, so that a recovery shows soon."""
+REJECTIONS_IN_A_ROW = 10
+"""Single rejections, such as declined cards, are normal. This many in a row point to the target or its definition."""
+
+
+@dataclass(slots=True)
+class _Second:
+    number: int
+    attempts: int = 0
+    errors: int = 0
+    transient: int = 0
+
+
+class HealthTracker:
+    """Counts outcomes, derives the state from them, and logs each change once."""
+
+    def __init__(self, name: str, now_ns: int) -> None:
+        self._name = name
+        self.state = HealthState.OK
+        self._since_ns = self._checked_ns = now_ns
+        self._seconds: deque[_Second] = deque(maxlen=WINDOW_S)
+        self._rejections = 0
+        self._last_call_failed = False
+        self._error = self._remedy = ""
+        self._error_ns: int | None = None
+
+    def record(self, operations: Sequence[Operation], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
+        """Count the outcomes of a call. Returns the last error among them, if any."""
+        self._checked_ns = now_ns
+        if not self._seconds or self._seconds[-1].number != now_ns // SECOND:
+            self._seconds.append(_Second(now_ns // SECOND))
+        second, error = self._seconds[-1], ""
+        succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
+        second.attempts += succeeded
+        self._last_call_failed = False
+        for operation, outcome in zip(operations, outcomes, strict=True) if succeeded < len(outcomes) else ():
+            if outcome.error:
+                transient, error = is_transient_failure(outcome), outcome.error
+                second.attempts += 1
+                second.errors += 1
+                second.transient += transient
+                self._rejections += not transient
+                self._last_call_failed = transient and not succeeded
+                self.note_error(error, suggested("command show", operation.operation_id), now_ns)
+        if succeeded:
+            self._rejections = 0
+        return error
+
+    def note_error(self, error: str, remedy: str, now_ns: int) -> None:
+        self._error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
+
+    def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
+        """``failing``: nothing gets through. ``held``: the target asked for a pause. ``waiting``: commands wait."""
+        recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
+        attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
+        share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2
+        rejecting = self._rejections >= REJECTIONS_IN_A_ROW and not self._is_stale(now_ns)
+        if paused:
+            state = HealthState.PAUSED
+        elif failing or rejecting:
+            state = HealthState.FAILING
+        elif held or transient > share * attempts or (self._last_call_failed and waiting):
+            state = HealthState.DEGRADED
+        else:
+            state = HealthState.OK
+        if state is not self.state:
+            before, self.state, self._since_ns = self.state, state, now_ns
+            fields = {"resource": self._name, "health": state.value, "before": before.value}
+            if state in (HealthState.OK, HealthState.PAUSED):
+                _LOG.info("resource_health_changed", **fields)
+            else:
+                _LOG.warning("resource_health_changed", **fields, error=self._error, next_step=self._remedy)
+
+    def _is_stale(self, now_ns: int) -> bool:
+        return now_ns - self._checked_ns > WINDOW_S * SECOND
+
+    def reading(self, now_ns: int) -> Health:
+        seconds = [each for each in self._seconds if each.number > now_ns // SECOND - WINDOW_S]
+        attempts = sum(each.attempts for each in seconds)
+        span_s = max(now_ns / SECOND - seconds[0].number, 1.0) if seconds else 1.0
+        return Health(
+            state=self.state,
+            since_ns=self._since_ns,
+            checked_ns=self._checked_ns,
+            stale=self._is_stale(now_ns) and self.state is not HealthState.PAUSED,
+            last_error=self._error,
+            last_error_ns=self._error_ns,
+            remedy=self._remedy,
+            attempts_per_s=round(attempts / span_s, 2),
+            error_rate=round(sum(each.errors for each in seconds) / attempts, 4) if attempts else 0.0,
+        )

@@ -1,0 +1,41 @@
+"""``resource.pause`` and ``resource.resume``. A pause is replicated, so it survives failovers and restarts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ...api.method import Reply, serves
+from ...api.resources import Paused, PauseRequest, PauseResource, ResumeResource
+from ...core.errors import NotFound
+from ...outbox.codec import check_note
+from ..apply.cluster import ClusterMachine, SetPause, encode_change
+from .levels import FeatureLevels
+
+
+@dataclass
+class PauseCalls:
+    cluster: ClusterMachine
+    levels: FeatureLevels
+    require_leader: Callable[[], None]
+    has_resource: Callable[[str], bool]
+    report: Callable[[str, bool], Paused]
+    """Describes a resource just after its entry was applied, given whether that changed anything."""
+
+    @serves(PauseResource)
+    def pause(self, request: PauseResource, reply: Reply[Paused]) -> None:
+        self._set(request, reply, paused=True)
+
+    @serves(ResumeResource)
+    def resume(self, request: ResumeResource, reply: Reply[Paused]) -> None:
+        self._set(request, reply, paused=False)
+
+    def _set(self, request: PauseRequest, reply: Reply[Paused], *, paused: bool) -> None:
+        self.require_leader()
+        self.levels.require("pausing a resource", 3)
+        check_note(request.note)
+        name = request.name
+        if not self.has_resource(name) and name not in self.cluster.pauses:
+            raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
+        entry = encode_change(SetPause(name, paused, request.by, request.note))
+        self.levels.propose(entry, request.limit_s, reply, lambda changed: self.report(name, changed))

@@ -1,0 +1,142 @@
+"""Backoff of a whole resource, Retry-After, rate limits and pauses, and the health that they show."""
+
+from itertools import pairwise
+
+import pytest
+
+from fencepost.raft.effects.policy import DispatchPolicy, RetryPolicy
+from fencepost.raft.handlers import Permanent, Retryable
+from fencepost.raft.outbox.codec import Command, encode
+from fencepost.raft.ports import Guarantee, SubmitRequest, Wait
+
+from ..node.world import ResourceSpec, World
+
+S = 1_000_000_000
+
+
+class Provider(World):
+    """A keyed API that takes 8 calls at once. ``fault(id)`` returns the exception that a call gets, if any."""
+
+    def __init__(self, **dispatch):
+        self.fault, self.calls = lambda name: None, []
+        policy = RetryPolicy(max_attempts=dispatch.pop("max_attempts", 1000))
+        spec = {"guarantee": Guarantee.KEYED, "batch_limit": 1, "concurrency": 8, "policy": policy}
+        super().__init__(ResourceSpec(effects={"credit": self._call}, dispatch=DispatchPolicy(**dispatch), **spec))
+
+    def _call(self, attempt):
+        self.calls.append(self.now_ns)
+        if error := self.fault(attempt.operation_id):
+            raise error
+        return b"null"
+
+    def order(self, count, prefix="o", **how):
+        self.submit(self.active_leader(), *[f"{prefix}{n}" for n in range(count)], wait=Wait.COMMITTED, **how)
+
+    def calls_in(self, seconds):
+        before = len(self.calls)
+        self.advance(seconds)
+        return len(self.calls) - before
+
+    def health(self):
+        return self.reply(self.leader(), "status")["resources"]["ledger"]["health"]
+
+    def why(self, name):
+        return self.reply(self.leader(), "command.get", id=name)["waiting_reason"]
+
+
+def test_a_failing_resource_gets_single_probes_and_recovers():
+    with Provider(max_attempts=3) as world:
+        world.fault = lambda name: Retryable("HTTP 503")
+        world.order(200)
+        assert world.calls_in(0.4) <= 16
+        assert 4 <= world.calls_in(20) <= 8
+        health = world.health()
+        assert (health["state"], health["last_error"], health["error_rate"]) == ("failing", "HTTP 503", 1.0)
+        assert (health["oldest_id"], health["next_try_ns"] > health["checked_ns"]) == ("o0", True)
+        assert "one command at a time" in world.why("o100")
+        world.fault = lambda name: None
+        world.settle(within_s=6)
+        assert {each.state for each in world.leader().machine.operations.values()} == {"succeeded"}
+        world.advance(11)
+        assert [line["health"] for line in world.logged("resource_health_changed")] == ["failing", "degraded", "ok"]
+        world.advance(60)
+        assert world.health()["stale"]
+
+
+@pytest.mark.parametrize(("count", "lane"), [(1, ""), (20, "k")])
+def test_one_bad_command_or_lane_delays_no_other(count, lane):
+    with Provider() as world:
+        world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 503", after_s=1)
+        world.order(count, "bad", lane=lane)
+        world.advance(10.2)
+        assert world.health()["state"] == "degraded"
+        assert ("behind 'bad0'" if lane else "the next is in") in world.why(f"bad{count - 1}")
+        world.order(50)
+        world.until(lambda: len(world.specs[0].store.effects) == 50, within_s=0.2)
+
+
+def test_a_new_command_is_the_probe_while_old_ones_keep_failing():
+    with Provider() as world:
+        world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 503")
+        world.order(30, "bad")
+        world.advance(10)
+        world.order(1)
+        world.until(lambda: world.specs[0].store.effects, within_s=8.1)
+
+
+def test_rejections_slow_nothing_down_but_are_shown():
+    with Provider() as world:
+        world.fault = lambda name: Permanent("HTTP 404")
+        world.order(100)
+        assert world.calls_in(1) == 100
+        assert world.health()["state"] == "failing"
+
+
+def test_retry_after_holds_back_the_others():
+    with Provider() as world:
+        world.fault = lambda name: Retryable("HTTP 429", after_s=8)
+        world.order(100)
+        assert world.calls_in(7) == 8
+        assert (world.health()["state"], "has asked for a pause" in world.why("o50")) == ("degraded", True)
+        world.fault = lambda name: None
+        world.settle(within_s=2)
+
+
+def test_the_rate_counts_retries_and_holds_across_a_failover():
+    with Provider(interval_ns=S // 20, burst=5) as world:
+        failed = set()
+        world.fault = lambda name: name.endswith("0") and name not in failed and not failed.add(name) and Retryable()
+        world.active_leader()
+        world.advance(3)
+        world.order(100)
+        assert world.calls_in(0.04) == 5
+        world.advance(2)
+        world.kill(world.leader().name)
+        world.settle()
+        assert len(world.calls) >= 110
+        assert all(later - earlier >= S * 0.99 for earlier, later in zip(world.calls, world.calls[25:], strict=False))
+        assert sum(later - earlier < S // 100 for earlier, later in pairwise(world.calls)) <= 8
+        assert world.calls[-1] - world.calls[0] < 7 * S
+
+
+def test_a_pause_survives_failover_and_restart():
+    with Provider() as world:
+        leader = world.active_leader()
+        leader.resource.hold_after = True
+        world.order(20)
+        world.until(lambda: len(leader.resource.held) == 8)
+        late = Command("late", "ledger", "credit", "", b"{}", 0, leader.loop.cluster_time_ns() + 600 * S)
+        leader.process.loop.call_soon(leader.service.submit, world.connection, [SubmitRequest(999, 1, encode(late))])
+        reply = world.reply(leader, "resource.pause", name="ledger", note="incident")
+        assert (reply["changed"], reply["in_flight"], reply["waiting"]) == (True, 8, 13)
+        assert reply["warnings"][0].startswith("the deadline of 'late' ends in 10 min")
+        assert not world.reply(leader, "resource.pause", name="ledger")["changed"]
+        for name in world.voters:
+            world.crash(name)
+            world.start(name)
+        world.order(1, "more")
+        assert world.calls_in(5) == 0
+        assert (world.health()["state"], "is paused" in world.why("more0")) == ("paused", True)
+        world.reply(world.leader(), "resource.resume", name="ledger")
+        world.settle()
+        assert world.error(world.leader(), "resource.pause", name="typo").code == "NOT_FOUND"
