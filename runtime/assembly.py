@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from importlib import metadata
 from typing import Any, Protocol
 
+from ..raft.api.status import Check
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.errors import AcknowledgedLost
@@ -44,6 +45,7 @@ from ..raft.node.leases.scope_calls import ScopeCalls
 from ..raft.node.log_reader import LogReader
 from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
+from ..raft.node.readiness import readiness
 from ..raft.node.runner import BlockingRunner
 from ..raft.node.service import ClientService
 from ..raft.node.snapshots import SnapshotKeeper
@@ -288,6 +290,7 @@ class AssembledNode:
             },
             links=self._links,
             resources=effects.status,
+            readiness=self.readiness,
             sources=lambda: self.sources.status(),
             waiting_reason=effects.waiting_reason,
             leader_address=address,
@@ -332,6 +335,11 @@ class AssembledNode:
     def _links(self) -> dict[str, dict[str, Any]]:
         shown = ("connected", "client_address", "dropped", "queued_bytes", "last_error")
         return {peer: {name: getattr(link, name) for name in shown} for peer, link in self.transport.links().items()}
+
+    def readiness(self, resources: Mapping[str, Mapping[str, Any]]) -> dict[str, Check]:
+        """``resources`` is ``effects.status()``, which most callers need anyway."""
+        draining, low = self.service.draining, self.log_store.status().low
+        return readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
 
     def disk_status(self) -> dict[str, Any]:
         status = self.log_store.status()

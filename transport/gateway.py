@@ -5,14 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
+from ..raft.api.status import Check
 from .http_messages import HttpAnswer, json_answer, problem
-
-
-class Check(NamedTuple):
-    """One condition of readiness, by name in :meth:`NodeView.checks`."""
-
-    ok: bool
-    detail: str
 
 
 class Standing(NamedTuple):

@@ -155,6 +155,13 @@ class Timing(Struct):
     election_timeout_ns: int
 
 
+class Check(Struct):
+    """One condition of readiness."""
+
+    ok: bool
+    detail: str
+
+
 class Status(QueryReply, kw_only=True):
     """One node's view. `leader` is empty if it knows none, and `confirmed` means that it holds the leader's lease.
     `undefined` counts the commands that wait for a resource that this node lacks."""
@@ -193,6 +200,7 @@ class Status(QueryReply, kw_only=True):
     resources: dict[str, ResourceStatus]
     sources: dict[str, SourceStatus] = field(default_factory=dict)
     undefined: dict[str, int]
+    readiness: dict[str, Check] = field(default_factory=dict)
     last_election: Election | None
     longest_loop_lag_ms: float
     state_digest: StateDigest | None

@@ -13,8 +13,6 @@ from uuid import UUID
 
 from ...raft.api.cluster import TransferLeader
 from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, TransportError
-from ...raft.core.events import Role
-from ...raft.effects.activation import ActivationState
 from ...raft.node.reads import Consistency
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.claim import TTL_S
@@ -350,11 +348,7 @@ class Node(Generic[C, R]):
         loop, stopped = life.composed.loop, life.composed.loop.stopped
         raft = loop.raft
         described = life.composed.effects.status()
-        active = all(
-            each["activation"] == ActivationState.ACTIVE.value for each in described.values() if each["required"]
-        )
         age_ns = loop.stale_read_age_ns()
-        ready = (active and life.watch.leadership().leads) if raft.role is Role.LEADER else bool(raft.leader)
         return NodeStatus(
             node_id=raft.node_id,
             role="stopped" if stopped else raft.role.value,
@@ -366,7 +360,7 @@ class Node(Generic[C, R]):
             voters=raft.configuration.voters,
             learners=raft.configuration.learners,
             resources={name: str(each["activation"]) for name, each in described.items()},
-            ready=ready and not stopped,
+            ready=all(check.ok for check in life.composed.readiness(described).values()),
         )
 
 

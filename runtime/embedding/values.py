@@ -78,7 +78,7 @@ class NodeStatus:
     resources: Mapping[str, str]
     """Each resource's activation state on this node, such as ``follower``, ``fencing`` or ``active``."""
     ready: bool
-    """True for a leader whose required resources are active, or a follower that knows its leader."""
+    """As ``/readyz``: a leader whose required resources are active, or a follower that has caught up."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.transport.gateway import Check, Gateway, Standing
+from fencepost.raft.api.status import Check
+from fencepost.transport.gateway import Gateway, Standing
 
 
 class View:

@@ -106,16 +106,20 @@ class Gate(LoopObserver):
         if self._has_lapsed(principal):
             raise self._unauthenticated(f"{principal} was revoked")
 
-    def require_current(self) -> None:
-        """Raises :class:`NotLeader` if this node may have missed a revocation of more than a second ago."""
+    def is_current(self) -> bool:
+        """Whether this node has applied everything that was committed a second ago."""
         now = self.loop.now()
         if now >= self._current_until:
             self._advance(now)
-            if now >= self._current_until:
-                raise NotLeader(
-                    f"node {self.loop.raft.node_id} is behind or has no leader, so it cannot check credentials",
-                    next_step="fencepost status",
-                )
+        return now < self._current_until
+
+    def require_current(self) -> None:
+        """Raises :class:`NotLeader` if this node may have missed a revocation of more than a second ago."""
+        if not self.is_current():
+            raise NotLeader(
+                f"node {self.loop.raft.node_id} is behind or has no leader, so it cannot check credentials",
+                next_step="fencepost status",
+            )
 
     def _advance(self, now: int) -> None:
         """A busy follower may never have applied all that is committed, so it aims at one index at a time."""

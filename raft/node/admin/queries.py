@@ -53,6 +53,8 @@ class NodeQueries:
     """Copied into every status."""
     links: Callable[[], dict[str, dict[str, Any]]]
     resources: Callable[[], dict[str, Any]]
+    readiness: Callable[[dict[str, Any]], dict[str, api.Check]]
+    """Takes the result of ``resources``."""
     waiting_reason: Callable[[Operation], str]
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
@@ -102,6 +104,7 @@ class NodeQueries:
             clock=api.Clocks(**self.loop.cluster_time.status()),
             resources=resources,
             sources=self.sources(),
+            readiness=self.readiness(resources),
             undefined={
                 name: len(waiting)
                 for name, waiting in self.machine.pending.items()
