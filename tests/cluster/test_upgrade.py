@@ -1,19 +1,23 @@
-"""A rolling upgrade from the first release, installed from git, under the load of one of its clients."""
+"""A rolling upgrade from each release, installed from git, under the load of one of its clients."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+from typing import NamedTuple
 
 import pytest
 
 from fencepost.jepsen.cluster.local import node_command, until
+from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL
 from fencepost.transport.tls.credentials import NodeCredentials
 
+from ..deploy.files import tool
 from ..house.tree import ROOT
 from ..transport.certificates import Pki
 from ..transport.test_tls import greet
@@ -21,35 +25,58 @@ from .support import FAST, LEDGER, audit, command, unfinished
 
 pytestmark = pytest.mark.endure
 
-RELEASE = "b2a21c8"
+
+class Release(NamedTuple):
+    commit: str
+    level: int
+    cluster_module: str
+    """Where that version defines what ``node_command`` imports."""
+    refusal: str
+    """What it says about a directory of the current level."""
+
+
+RELEASES = {
+    "0.1.0": Release("b2a21c8", 1, "cli.local_cluster", "STORAGE_FORMAT_UNKNOWN"),
+    "0.2.0": Release("47e5f8b", 2, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
+}
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 CLIENT = """
-import asyncio, itertools, select, sys
-from fencepost import Client, Command
+import asyncio, itertools, os, select, sys
+import fencepost
 
-async def main():
-    async with Client(sys.argv[1:], timeout_s=120) as client:
-        for batch in itertools.count():
-            if select.select([sys.stdin], [], [], 0.02)[0]:
-                return
-            ids = [f"op-{batch}-{n}" for n in range(8)]
-            commands = [Command(each, "ledger", "credit", each[-1], b'{"cents":1}') for each in ids]
-            answers = await asyncio.gather(*map(client.submit, commands))
-            assert {answer.state for answer in answers} == {"succeeded"}, answers
-            print(*ids, flush=True)
+async def submit(client, holder=None):
+    for batch in itertools.count():
+        if select.select([sys.stdin], [], [], 0.02)[0]:
+            return
+        ids = [f"op-{batch}-{n}" for n in range(8)]
+        commands = [fencepost.Command(each, "ledger", "credit", each[-1], b'{"cents":1}') for each in ids]
+        answers = await asyncio.gather(*map(client.submit, commands))
+        assert {answer.state for answer in answers} == {"succeeded"}, answers
+        if holder:
+            await holder.save(b"%d" % batch)  # Raises if the lease was lost.
+        print(*ids, flush=True)
 
-asyncio.run(main())
+async def main(version, *endpoints):
+    assert fencepost.__version__ == version, fencepost.__version__
+    if version == "0.1.0":
+        async with fencepost.Client(endpoints, timeout_s=120) as client:
+            return await submit(client)
+    credentials = fencepost.Credentials(ca="tls/ca.crt", token=os.environ["TOKEN"])
+    async with fencepost.Client(endpoints, timeout_s=120, credentials=credentials) as client:
+        async with client.lead("job", ttl_s=60) as holder:
+            await submit(client, holder)
+
+asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.fixture
-def release(tmp_path):
-    """The directory that the release is installed in. It uses this environment's dependencies."""
+def install(commit, tmp_path):
+    """Returns the directory that the release is installed in. It uses this environment's dependencies."""
     archive = shutil.which("git") and subprocess.run(
-        ["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=False
+        ["git", "archive", commit], cwd=ROOT, capture_output=True, check=False
     )
     if not archive or archive.returncode:
-        pytest.skip(f"needs a git checkout with commit {RELEASE}")
+        pytest.skip(f"needs a git checkout with commit {commit}")
     source, target = tmp_path / "source", tmp_path / "release"
     source.mkdir()
     subprocess.run(["tar", "x"], input=archive.stdout, cwd=source, check=True)
@@ -106,44 +133,68 @@ async def digests_agree(cluster):
     await until(look, within_s=120, what="a comparison of state digests")
 
 
-async def upgrade(cluster, old, new):
+async def upgrade(cluster, level, old, new):
     async def refused(reason):
         assert re.search(reason, await command(cluster, "cluster upgrade", 6))
 
-    assert "feature_level" not in await cluster.all_ready(within_s=60)
-    pki = Pki(cluster.folder / "tls")
-    assert "too old for TLS" in await command(cluster, f"status --ca {pki.ca} --timeout 30s", 3)
-    (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")
+    await command(cluster, f"snapshot save {cluster.folder}/backup")
     await replace(cluster, "n1", new, snapshot_from="n2")
-    await refused("supports only level 1")
+    await lead(cluster, "n1")
+    await refused(f"supports only level {level}")
     await replace(cluster, "n2", new, snapshot_from="n1")
-    await refused("n3,? supports only level 1")
+    await refused(f"n3,? supports only level {level}")
     await replace(cluster, "n3", new, snapshot_from="n1")
-    assert "feature level 1 of 2" in await command(cluster, "status")
+    assert f"feature level {level} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
 
     await replace(cluster, "n1", old, snapshot_from="n2")
     await digests_agree(cluster)
+    await lead(cluster, "n1")
+    await digests_agree(cluster)
     await replace(cluster, "n1", new, snapshot_from="n2")
 
-    assert "raised the feature level from 1 to 2" in await command(cluster, "cluster upgrade")
+    assert f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
     await digests_agree(cluster)
-    assert {status["feature_level"] for status in (await cluster.statuses()).values()} == {2}
+    assert {status["feature_level"] for status in (await cluster.statuses()).values()} == {SUPPORTED_LEVEL}
+    for line in ("status", "member list", "check ready", "command show op-0-0"):
+        await asyncio.to_thread(tool, *old, *line.split(), cwd=cluster.folder)
 
 
-async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_level_is_raised(make_cluster, release):
+async def refuses_tls(cluster):
+    pki = Pki(cluster.folder / "tls")
+    assert "too old for TLS" in await command(cluster, f"status --ca {pki.ca} --timeout 30s", 3)
+    (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")
+
+
+@pytest.mark.parametrize("version", RELEASES)
+async def test_upgrade_under_load_can_go_back_until_the_level_is_raised(make_cluster, tmp_path, version):
+    """The client of 0.2.0 also uses TLS and a token, and holds one lease throughout."""
+    release = RELEASES[version]
+    installed = await asyncio.to_thread(install, release.commit, tmp_path)
     new = node_command()
-    old = ("env", f"PYTHONPATH={release}", *(part.replace("jepsen.cluster.local", "cli.local_cluster") for part in new))
-    cluster = make_cluster(command=old, initial_level=1, definitions=FAST + SNAPSHOTS + LEDGER)
+    old = (
+        "env",
+        f"PYTHONPATH={installed}",
+        *(part.replace("jepsen.cluster.local", release.cluster_module) for part in new),
+    )
+    definitions = FAST + SNAPSHOTS + LEDGER
+    cluster = make_cluster(command=old, initial_level=release.level, tls=release.level > 1, definitions=definitions)
     cluster.start()
+    assert (await cluster.all_ready(within_s=60)).get("feature_level", 1) == release.level
+    token = ""
+    if release.level == 1:
+        await refuses_tls(cluster)
+    else:
+        token = json.loads(await command(cluster, "token create shop --role submit --role scope -o json"))["token"]
     client = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-c", CLIENT, *cluster.endpoints.values()),
-        env={**os.environ, "PYTHONPATH": str(release)},
+        *(sys.executable, "-P", "-c", CLIENT, version, *cluster.endpoints.values()),
+        cwd=cluster.folder,
+        env={**os.environ, "PYTHONPATH": str(installed), "TOKEN": token},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     )
     output = asyncio.create_task(client.stdout.read())
     try:
-        await upgrade(cluster, old, new)
+        await upgrade(cluster, release.level, old, new)
     except BaseException:
         if client.returncode is None:
             client.kill()
@@ -160,8 +211,8 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_level_
     cluster.commands |= {"n3": old, "n4": old}
     cluster.start("n3", "n4")
     assert await cluster.exit_code("n3", within_s=60) == 2
-    await logged(cluster, "n3", "STORAGE_FORMAT_UNKNOWN")
-    await logged(cluster, "n4", "needs fencepost 0.3.0")
+    await logged(cluster, "n3", release.refusal)
+    await logged(cluster, "n4", f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}")
 
     await cluster.stop()
     found = audit(cluster, acknowledged, voters=("n1", "n2", "n3"))
