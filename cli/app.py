@@ -108,7 +108,11 @@ class Session:
 
 def current_session() -> Session:
     """The session of the running command. Raises ConfigurationError for invalid settings."""
-    meta = click.get_current_context().meta
+    return session_of(click.get_current_context())
+
+
+def session_of(ctx: click.Context) -> Session:
+    meta = ctx.meta
     session = meta.get(_SESSION)
     if session is None:
         session = meta[_SESSION] = Session(resolve(meta.get(_FLAGS, {})))

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..raft.core.errors import CommandInvalid, OperationIdReused
 from ..raft.outbox.codec import TIME_NS_MAX, Command
 from ..raft.ports import Answer, Wait
 from ..raft.values import InvalidValue, NotJson, parse, rounded
 from ..resources.common.settings import parse_duration
-from ..transport.client.api import Client
+from .app import UsageProblem
+
+if TYPE_CHECKING:
+    from ..transport.client.api import Client
 
 
 def parse_json(text: str) -> Any:
@@ -59,15 +63,31 @@ class ReplayingRounded:
 
 
 def parse_time(text: str, now_ns: int) -> int:
-    """Parse ``+10m`` or ISO 8601 with a zone to nanoseconds since the epoch. Raises ValueError, CommandInvalid."""
-    if text.startswith("+"):
-        return now_ns + parse_duration(text[1:])
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise ValueError(f"{text!r} is not a time; write +10m, or 2027-01-31T08:00Z") from None
-    if moment.tzinfo is None:
-        raise ValueError(f"{text!r} has no zone; write {text}Z for UTC, or {text}+01:00")
-    if not 0 <= moment.timestamp() * 1e9 < TIME_NS_MAX:
+    """Parse ``+1h30m``, ``-2h``, or ISO 8601 to nanoseconds since the epoch. Raises ValueError, CommandInvalid.
+
+    A time of day needs a zone. A date alone is the start of that day, in UTC unless it has a zone.
+    """
+    text = text.strip()
+    if text.startswith(("+", "-")):
+        ns = now_ns + parse_duration(text[1:]) * (1 if text[0] == "+" else -1)
+    else:
+        date = re.fullmatch(r"(\d{4}-?\d\d-?\d\d) ?(Z|[+-]\d\d(?::?\d\d)?)?", text.upper())
+        try:
+            moment = datetime.fromisoformat(f"{date[1]}T00:00{date[2] or 'Z'}" if date else text.upper())
+        except ValueError:
+            raise ValueError(f"{text!r} is not a time; write +1h30m, -2h, 2027-01-31 or 2027-01-31T08:00Z") from None
+        if moment.tzinfo is None:
+            local = moment.isoformat()
+            raise ValueError(f"{text!r} has no zone; write {local}Z for UTC, or {local}+01:00")
+        ns = int(moment.replace(microsecond=0).timestamp()) * 1_000_000_000 + moment.microsecond * 1000
+    if not 0 <= ns < TIME_NS_MAX:
         raise CommandInvalid(f"{text!r} is before 1970 or too far in the future")
-    return int(moment.timestamp()) * 1_000_000_000 + moment.microsecond * 1000
+    return ns
+
+
+def time_option(option: str, text: str | None) -> int | None:
+    """The value of an option that takes a time. Raises UsageProblem, CommandInvalid."""
+    try:
+        return None if text is None else parse_time(text, time.time_ns())
+    except ValueError as error:
+        raise UsageProblem(f"{option}: {error}; nothing was sent") from error

@@ -12,6 +12,7 @@ from typing import IO
 from ...raft.core.errors import CommandInvalid
 from ...raft.values import dumps, shown
 from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, as_text
+from .sums import CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
 """A line number (in multi-line JSON, the position of the element), and its JSON text or the reason it has none."""
@@ -25,18 +26,18 @@ _SEPARATORS = re.compile(r"[\s,]*")
 _SCANNER = json.JSONDecoder(parse_float=str, parse_int=str)
 
 
-def records(stream: IO[bytes], id_field: str) -> Generator[Record, None, None]:
+def records(stream: IO[bytes], id_field: str, *, allow_sums: bool = False) -> Generator[Record, None, None]:
     """The records of a stream. A problem that makes the rest unreadable is the last record."""
     number = 0
     try:
         with as_text(stream, errors="surrogateescape") as text:
-            for number, record in _by_format(text, id_field):
+            for number, record in _by_format(text, id_field, allow_sums):
                 yield number, record
     except CommandInvalid as error:
         yield number + 1, error
 
 
-def _by_format(text: IO[str], id_field: str) -> Iterator[Record]:
+def _by_format(text: IO[str], id_field: str, allow_sums: bool) -> Iterator[Record]:
     """The first line that starts like JSON, or is a CSV header with the id column, decides the format."""
     lines = iter(lambda: text.readline(RECORD_CHARACTERS_MAX + 1), "")
     head: list[str] = []
@@ -58,7 +59,9 @@ def _by_format(text: IO[str], id_field: str) -> Iterator[Record]:
                 name.strip() for name in next(csv.reader([line[:_CHUNK]], delimiter=delimiter, skipinitialspace=True))
             ]
             if id_field in names:
-                return _csv_rows(head, lines, names, delimiter)
+                rows = _csv_rows(head, lines, names, delimiter)
+                rows = rows if allow_sums else without_sums(rows, id_field)
+                return ((number, row if isinstance(row, CommandInvalid) else dumps(row)) for number, row in rows)
     if first := next(filter(str.strip, head), "").strip():
         raise CommandInvalid(
             f"the input is not JSON, nor CSV with a column {id_field!r} (see --id-field); it starts with {first[:80]!r}"
@@ -107,7 +110,7 @@ def _elements(buffer: str, text: IO[str]) -> Iterator[str]:
             at = end
 
 
-def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter: str) -> Iterator[Record]:
+def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter: str) -> Iterator[CsvRow]:
     """Each row as an object of strings: guessing types would turn the postcode 01234 into a number."""
     if twice := next((name for name in names if name and names.count(name) > 1), ""):
         raise CommandInvalid(f"the CSV header has the column {shown(twice)} twice")
@@ -136,6 +139,6 @@ def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter
             elif any(cell and not name for name, cell in zip(names, cells, strict=True)):
                 yield number, CommandInvalid("the CSV row has a value in a column without a name")
             else:
-                yield number, dumps({name: cell for name, cell in zip(names, cells, strict=True) if name})
+                yield number, {name: cell for name, cell in zip(names, cells, strict=True) if name}
     except csv.Error as error:
         raise CommandInvalid(f"invalid CSV: {error}; the rest was not read") from error

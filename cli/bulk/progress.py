@@ -71,7 +71,7 @@ def _count(stream: IO[bytes], id_field: str) -> int | None:
         return None
     found = 0
     try:
-        with closing(records(stream, id_field)) as read:
+        with closing(records(stream, id_field, allow_sums=True)) as read:
             for _, record in read:
                 if not isinstance(record, str):
                     return None

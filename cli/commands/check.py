@@ -14,6 +14,7 @@ from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ..app import Session, subcommand
 from ..output import token_text
 from .cluster_view import STATUS_TIMEOUT_S, is_ready, require_answer, require_leader, statuses
+from .completers import member_names
 from .member import SILENT_S, is_responsive, members_of
 
 LAG_ENTRIES_MAX = 10_000
@@ -114,7 +115,7 @@ def _last_contact(member: Member) -> str:
     help="Check that NODE can be stopped without losing the majority. A voter that has not answered the leader for "
     f"{SILENT_S:g} s does not count. Exit code 8 if NODE is needed.",
 )
-@click.argument("node")
+@click.argument("node", shell_complete=member_names)
 def quorum_critical(session: Session, node: str) -> None:
     body = session.run(members_of)
     members = {member.node: member for member in body.members}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import re
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -12,12 +13,16 @@ from msgspec import structs
 
 from ...raft.api.commands import CommandSummary, GetCommand, ListCommands, Transition
 from ...raft.api.method import to_wire
+from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, CommandFailed
+from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.values import suggested
 from ...transport.client.api import Client
 from ..app import Session, subcommand
 from ..output import Column
+from ..payload import time_option
+from .completers import effect_names, resource_names
 
 PAGE = 500
 POLL_S = 0.1
@@ -47,18 +52,31 @@ _ATTEMPT = Column("attempt", lambda row: row.attempt or None)
 _HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
 
 
+def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
+    """Here a duration without a sign counts back from now."""
+    is_duration = text is not None and re.fullmatch(r"\s*([\d.]+\s*[a-y]+\s*)+", text)
+    return None if ctx.resilient_parsing else time_option(param.opts[0], f"-{text}" if is_duration else text)
+
+
 def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
     """The options that select commands: ``state``, and the keyword arguments of :func:`find_commands`."""
     options = (
         click.option("--state", type=click.Choice([str(state) for state in states]), help="Only this state."),
-        click.option("--resource", help="Only this resource."),
-        click.option("--effect", help="Only this effect."),
+        click.option("--resource", help="Only this resource.", shell_complete=resource_names),
+        click.option("--effect", help="Only this effect.", shell_complete=effect_names),
         click.option("--lane", help="Only this lane."),
+        click.option("--search", metavar="TEXT", help="Only ids that contain this."),
+        click.option("--error", metavar="TEXT", help="Only errors that contain this, in any letter case."),
+        click.option(
+            "--since", "since_ns", metavar="TIME", callback=_past_time,
+            help="Only commands submitted from then on: 2h (ago), 2027-01-31 (00:00 UTC) or 2027-01-31T08:00Z.",
+        ),
+        click.option("--until", "until_ns", metavar="TIME", callback=_past_time, help="Only those submitted earlier."),
         click.option(
             "-n", "--limit", type=click.IntRange(1), default=limit, show_default=True, help="At most this many."
         ),
-        click.option("--after-index", type=click.IntRange(0), help="Only commands after this log index."),
-    )
+        click.option("--after-index", type=click.IntRange(0), help="Continue after the command at this log index."),
+    )  # fmt: skip
     return lambda command: functools.reduce(lambda inner, option: option(inner), reversed(options), command)
 
 
@@ -70,6 +88,8 @@ async def find_commands(
     given = {key: value for key, value in fields.items() if value is not None}
     # Older nodes know only "state".
     query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
+    if query.order == "newest" and (await client.ask(GetStatus())).supported_level < 2:
+        raise LevelTooLow(f"the leader lists only the oldest first; upgrade it to {FIRST_VERSIONS[2]} or later")
     found: list[CommandSummary] = []
     following: int | None = after_index or 0
     while following is not None and len(found) != limit:
@@ -82,9 +102,10 @@ async def find_commands(
 
 @subcommand(
     "list",
-    examples=("fencepost command list", "fencepost command list --state failed --resource ledger --limit 20"),
-    help="List commands in log order.",
+    examples=("fencepost command list", "fencepost command list --newest --since 2h --state failed --error timeout"),
+    help="List commands in log order, or newest first.",
 )
+@click.option("--newest", "order", flag_value="newest", default=None, help="Newest first.")
 @filter_options(list(OperationState), limit=100)
 def list_commands(session: Session, state: str | None, **filters: Any) -> None:
     found, following = session.run(lambda client: find_commands(client, [state] if state else [], **filters))

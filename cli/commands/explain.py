@@ -12,12 +12,16 @@ from ..app import Session, subcommand
 from ..explanations import EXPLANATIONS, describe
 
 
+def _codes(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+    return [code for code in EXPLANATIONS if code.startswith(incomplete.upper().replace("-", "_"))]
+
+
 @subcommand(
     examples=("fencepost explain OUTCOME_UNKNOWN", "fencepost explain"),
     short_help="What an error code means, and what to do.",
     help="What an error code means, whether anything was committed, and what to do. Without CODE, list all codes.",
 )
-@click.argument("code", required=False)
+@click.argument("code", required=False, shell_complete=_codes)
 def explain(session: Session, code: str | None) -> None:
     render = session.render
     if code is None:

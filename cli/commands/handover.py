@@ -10,6 +10,7 @@ from ...raft.api.cluster import Leader, StepDown, TransferLeader
 from ...raft.api.status import GetStatus
 from ..app import Session, subcommand
 from ..output import Column
+from .completers import voter_names
 from .member import change
 
 HANDOVER_TIMEOUT_S = 30.0
@@ -29,7 +30,7 @@ _COLUMNS = (
     help="Transfer leadership to NODE, or to the most up-to-date voter. Running effects get up to 3 s to finish; "
     "then the target catches up and takes over. If it does not, the current leader continues.",
 )
-@click.argument("node", required=False, default="")
+@click.argument("node", required=False, default="", shell_complete=voter_names)
 def transfer_leader(session: Session, node: str) -> None:
     _hand_over(session, TransferLeader(node))
 

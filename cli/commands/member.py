@@ -26,6 +26,7 @@ from ...transport.address import is_wildcard
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option
 from ..output import Column, Columns, NotPromoted
+from .completers import learner_names, member_names
 
 CHANGE_TIMEOUT_S = 60.0
 """The default --timeout of a change, long enough for a new node to catch up."""
@@ -178,7 +179,7 @@ def check_new_node(node: str, address: str) -> None:
     short_help="Make a learner a voter.",
     help="Make a learner a voter. Waits up to --timeout (default 60s) for it to catch up.",
 )
-@click.argument("node")
+@click.argument("node", shell_complete=learner_names)
 @dry_run_option
 def promote(session: Session, node: str, dry_run: bool) -> None:
     done = change(session, PromoteMember(node, dry_run=dry_run), session.deadline(CHANGE_TIMEOUT_S))
@@ -194,7 +195,7 @@ def promote(session: Session, node: str, dry_run: bool) -> None:
     help="Remove a node permanently: its id cannot be reused. Shows the consequences and asks first. A leader "
     "transfers leadership before it is removed. Stop the node's process afterwards.",
 )
-@click.argument("node")
+@click.argument("node", shell_complete=member_names)
 @dry_run_option
 @yes_option
 def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:

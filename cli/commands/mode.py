@@ -8,6 +8,7 @@ from ...raft.api.resources import ResourceMode, SetMode
 from ...resources.common.settings import PAUSE, format_duration
 from ..app import Session, subcommand
 from ..output import Column
+from .completers import resource_names
 from .parameters import SettingType
 
 
@@ -17,7 +18,7 @@ from .parameters import SettingType
     help="Show how a resource treats writes without a token, or advance its mode: from off to observe, which counts "
     "them, then to enforce, which refuses them. A mode cannot be reverted.",
 )
-@click.argument("name", metavar="NAME")
+@click.argument("name", metavar="NAME", shell_complete=resource_names)
 @click.argument("wanted", metavar="[observe|enforce]", type=click.Choice(["observe", "enforce"]), required=False)
 @click.option(
     "--after",

@@ -8,6 +8,7 @@ from ...raft.api.method import to_wire
 from ...raft.api.resources import ClaimResource, GetFences, ReleaseResource
 from ...raft.api.status import GetStatus
 from ..app import Session, confirm, dry_run_option, subcommand, yes_option
+from .completers import resource_names
 from .status_notes import guarantee_warnings
 
 RELEASE_TIMEOUT_S = 300.0
@@ -61,7 +62,7 @@ def list_resources(session: Session) -> None:
     help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
     "has an older token. Nothing is executed there until the claim succeeds.",
 )
-@click.argument("name")
+@click.argument("name", shell_complete=resource_names)
 def claim(session: Session, name: str) -> None:
     session.render.show("ResourceClaim", session.ask(ClaimResource(name)), ("resource", "token"))
 
@@ -73,7 +74,7 @@ def claim(session: Session, name: str) -> None:
     "Run it against the new cluster. It deletes the old cluster's deduplication records and lane positions, and keeps "
     "your data and the fence mode. Asks for the old cluster's id first.",
 )
-@click.argument("name")
+@click.argument("name", shell_complete=resource_names)
 @dry_run_option
 @yes_option
 def release(session: Session, name: str, dry_run: bool, yes: bool) -> None:

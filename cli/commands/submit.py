@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
-import time
-from contextlib import ExitStack, aclosing
 from typing import Any
 
 import click
@@ -18,21 +15,25 @@ from ...raft.values import encode, json_or_text, suggested
 from ...runtime.operation_ids import new_operation_id
 from ...transport.client.api import Client
 from ..app import PATH, Session, UsageProblem, run_async, subcommand
-from ..bulk.formats import records
-from ..bulk.journal import Journal
-from ..bulk.progress import progress_display
-from ..bulk.rows import Fields, parse_row, read_ahead
-from ..bulk.run import BulkRun, Fate, Summary
-from ..input_files import open_source, read_payload, stdin_has_input
+from ..input_files import read_payload, stdin_has_input
 from ..output import Unfinished
-from ..payload import ReplayingRounded, parse_json, parse_time
+from ..payload import ReplayingRounded, parse_json, time_option
 from ..unknown_names import confirm_at_terminal, warning_if_unknown
+from .completers import effect_names, resource_names
 
-PROBLEMS_SHOWN = 20
 LOOKUP_TIMEOUT_S = 1.0
 """Extra time after --timeout to look up the state of an unanswered command."""
 
-_BULK_ONLY = ("id_field", "lane_field", "payload_field", "lane_missing", "window", "resume_file", "stop_on_error")
+_BULK_ONLY = (
+    "id_field",
+    "lane_field",
+    "payload_field",
+    "lane_missing",
+    "window",
+    "resume_file",
+    "stop_on_error",
+    "allow_sums",
+)
 
 HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for stdin or "@FILE"; default {}.
 
@@ -56,12 +57,14 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
     ),
     help=HELP,
 )
-@click.argument("resource")
-@click.argument("effect")
+@click.argument("resource", shell_complete=resource_names)
+@click.argument("effect", shell_complete=effect_names)
 @click.argument("payload", default="{}", metavar="[JSON|-|@FILE]")
 @click.option("--id", "operation_id", metavar="ID", help="Operation id. Default: a new UUIDv7.")
 @click.option("--lane", default="", help="Commands of one lane run one after another, in log order.")
-@click.option("--not-before", metavar="TIME", help="Earliest execution time: +10m, or 2027-01-31T08:00Z.")
+@click.option(
+    "--not-before", metavar="TIME", help="Earliest execution time: +1h30m, 2027-01-31 (00:00 UTC) or 2027-01-31T08:00Z."
+)
 @click.option("--deadline", metavar="TIME", help="If not started by then, it becomes a dead letter.")
 @click.option(
     "--wait", type=click.Choice(["accepted", "committed", "done"]), default="done", show_default=True,
@@ -80,6 +83,7 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 )
 @click.option("--resume-file", type=PATH, metavar="FILE", help="Bulk: record and skip finished lines.")
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
+@click.option("--allow-sums", is_flag=True, help="Bulk: submit CSV rows that look like a spreadsheet's sum.")
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
@@ -94,9 +98,11 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads a file: give @FILE, or - for stdin; nothing was sent")
         confirm_at_terminal(session, resource, effect)
-        return run_async(lambda: _submit_bulk(session, resource, effect, payload, wait, options))
+        from ..bulk.submit import submit_bulk  # Not loaded for a single command, whose start-up time matters.
+
+        return run_async(lambda: submit_bulk(session, resource, effect, payload, wait, options))
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
-    times = [_time_of(name, options[name]) for name in ("not_before", "deadline")]
+    times = time_option("--not-before", options["not_before"]) or 0, time_option("--deadline", options["deadline"]) or 0
     if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():
         # Left unread: it may belong to a shell loop around this command.
         session.render.warning(
@@ -107,16 +113,6 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     check_command(command)
     confirm_at_terminal(session, resource, effect)
     return run_async(lambda: _submit_one(session, command, wait))
-
-
-def _time_of(option: str, text: str | None) -> int:
-    try:
-        return 0 if text is None else parse_time(text, time.time_ns())
-    except ValueError as error:
-        raise UsageProblem(f"--{option.replace('_', '-')}: {error}; nothing was sent") from error
-
-
-# -- one --------------------------------------------------------------------------------------------
 
 
 async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
@@ -174,85 +170,3 @@ def describe(command: Command, answer: Answer, wait: Wait) -> dict[str, Any]:
         "result": json_or_text(answer.result),
         "error": {"code": answer.code, "message": answer.detail} if answer.code else None,
     }
-
-
-# -- many -------------------------------------------------------------------------------------------
-
-
-async def _submit_bulk(
-    session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]
-) -> int:
-    render = session.render
-    fields = Fields(
-        operation_id=options["id_field"],
-        lane=options["lane_field"],
-        payload=options["payload_field"],
-        lane_required=options["lane_missing"] == "error",
-    )
-    # Report an invalid name once, not for every line.
-    check_command(Command("-", resource, effect, "", b""))
-    shown = 0
-    away: set[str] = set()
-
-    def on_problem(line: int, identity: str, error: FencepostError, fate: Fate) -> None:
-        nonlocal shown
-        if fate is Fate.NOT_SUBMITTED:
-            # All lines in flight get the same cluster error: show it once.
-            if error.code in away:
-                return
-            away.add(error.code)
-        shown += 1
-        if shown <= PROBLEMS_SHOWN and not render.machine:
-            name = f" {identity}" if identity else ""
-            render.warning(f"line {line}{name}: {fate.value.replace('_', ' ')}: {error.code}: {error.message}")
-
-    with ExitStack() as stack:
-        stream = open_source(source, stack)
-        file = options["resume_file"]
-        journal = Journal(file, render.warning, stack) if file is not None else None
-        cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
-        names = warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
-        async with session.client() as client, names:
-            run = BulkRun(
-                ReplayingRounded(client, render.warning),
-                wait,
-                options["window"],
-                options["stop_on_error"],
-                journal,
-                on_problem,
-            )
-            try:
-                async with (
-                    progress_display(render, run.summary, stream, fields.operation_id),
-                    aclosing(read_ahead(records(stream, fields.operation_id))) as lines,
-                ):
-                    await run.run(parse_row(at, text, resource, effect, fields) async for at, text in lines)
-            finally:
-                # An interrupted run also prints its summary.
-                if shown > PROBLEMS_SHOWN and not render.machine:
-                    render.warning(f"{shown - PROBLEMS_SHOWN} more; -o json lists them")
-                run.summary.reroutes = client.reroutes.count
-                run.summary.longest_reroute_s = client.reroutes.longest_s
-                _show_summary(session, run.summary)
-    if fields.lane and run.summary.submitted and not run.used_lanes and not run.summary.resumed:
-        render.warning(f"--lane-field: no line has {fields.lane!r}, so the commands are not ordered")
-    return run.summary.exit_code
-
-
-def _show_summary(session: Session, summary: Summary) -> None:
-    body = summary.as_dict()
-    counts = [key for key, value in body.items() if isinstance(value, int) and key != "reroutes"]
-    columns = [key.replace("_", " ") for key in counts]
-    footer = []
-    if summary.reroutes:
-        times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
-        footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
-    if summary.stopped:
-        footer.append(f"stopped {summary.stopped}; later lines were not read")
-    if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED]:
-        footer.append("run the same command again: operation ids make it safe")
-    error = summary.first_error
-    footer += [f"  {line}" for line in error.tried] if error is not None else []
-    footer += [f"  {error.next_step}"] if error is not None and error.next_step else []
-    footer += sorted({f"see: fencepost explain {problem['code']}" for problem in summary.problems})
-    session.render.show("BulkSummary", body, columns, footer=footer)

@@ -56,8 +56,10 @@ class Kind:
 
 
 def parse_duration(value: Any) -> int:
-    """A duration with its unit, such as ``"150ms"``, in nanoseconds. Raises ValueError."""
-    return _with_unit(value, _DURATION_UNITS, "a duration", '"150ms", "2s"')
+    """A duration with its unit, such as ``"150ms"`` or ``"1h30m"``, in nanoseconds. Raises ValueError."""
+    compound = isinstance(value, str) and not _NUMBER_AND_UNIT.sub("", value).strip()
+    parts = [found[0] for found in _NUMBER_AND_UNIT.finditer(value)] if compound else []
+    return sum(_with_unit(part, _DURATION_UNITS, "a duration", '"150ms", "2s"') for part in parts or [value])
 
 
 def parse_size(value: Any) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -41,6 +41,32 @@ def test_list_follows_pages_and_filters(filled: Cluster) -> None:
     assert ids(filled, "--state", "failed") == ["op-3"]
     assert ids(filled, "--resource", "other") == []
     assert ids(filled, "--after-index", str(filled.get("op-2")["index"])) == ["op-3", "op-4"]
+
+
+def test_list_newest_first(filled: Cluster) -> None:
+    assert ids(filled, "--newest") == [f"op-{number}" for number in (4, 3, 2, 1, 0)]
+    _, first = run_json("command", "list", "--newest", "-n", "2", "--endpoints", filled.endpoints)
+    assert ids(filled, "--newest", "--after-index", str(first["next_after_index"])) == ["op-2", "op-1", "op-0"]
+
+
+def test_newest_first_is_refused_by_a_leader_that_would_ignore_it(cluster: Cluster) -> None:
+    cluster.tap.rewrite["status"] = lambda status: status | {"supported_level": 1}
+    result = run("command", "list", "--newest", "--endpoints", cluster.endpoints)
+    assert (result.stdout, "lists only the oldest first" in result.stderr) == ("", True)
+
+
+@pytest.mark.parametrize("ignored", [set(), {"search", "error", "since_ns", "until_ns"}], ids=["current", "older node"])
+def test_list_filters_by_id_error_and_time(filled: Cluster, ignored: set[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(filled.tap, "ignored", ignored)
+    assert ids(filled, "--search", "p-2") == ["op-2"]
+    assert ids(filled, "--error", "not null") == ["op-3"]
+    assert ids(filled, "--error", "timeout") == []
+    third = datetime.fromtimestamp(0, UTC) + timedelta(microseconds=filled.get("op-2")["submitted_ns"] // 1000)
+    assert ids(filled, "--since", third.isoformat()) == ["op-2", "op-3", "op-4"]
+    assert ids(filled, "--until", third.isoformat(), "--since", "2020-01-01") == ["op-0", "op-1"]
+    assert (len(ids(filled, "--since", "1h30m")), ids(filled, "--until", "-1h")) == (5, [])
+    result = run("command", "list", "--since", "yesterday")
+    assert (result.exit_code, "--since: 'yesterday' is not a time" in result.stderr) == (2, True)
 
 
 def test_list_says_that_there_is_more(filled: Cluster) -> None:

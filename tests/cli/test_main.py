@@ -33,7 +33,7 @@ from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
 from .nodes import CLUSTER, THREE, Cluster, unused_address
-from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, start
+from .running import SOURCES, environment, error_of, run, run_json, start
 
 
 def every_command() -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -352,11 +352,42 @@ def test_completion(shell: str) -> None:
     assert run("completion", "tcsh").exit_code == 2
 
 
-def test_completion_completes() -> None:
-    variables = {"_FENCEPOST_COMPLETE": "bash_complete", "COMP_WORDS": "fencepost command ", "COMP_CWORD": "2"}
-    found = subprocess.run(PROGRAM, env=environment(**variables), capture_output=True, check=True, timeout=30)
-    words = ("list", "show", "watch", "cancel", "redrive", "resolve", "discard")
-    assert sorted(found.stdout.decode().split()) == sorted(f"plain,{word}" for word in words)
+def completions(line: str, **variables: str) -> list[str]:
+    words = f"fencepost {line}"
+    shell = {"_FENCEPOST_COMPLETE": "bash_complete", "COMP_WORDS": words, "COMP_CWORD": str(words.count(" "))}
+    result = run(**shell, **variables)
+    assert (result.exit_code, result.stderr) == (0, "")
+    return [each.removeprefix("plain,") for each in result.stdout.split()]
+
+
+@pytest.mark.parametrize(
+    ("line", "offered"),
+    [
+        ("command ", "list show watch cancel redrive resolve discard"),
+        ("submit ", "deliveries ledger"),
+        ("submit l", "ledger"),
+        ("submit ledger ", "credit debit"),
+        ("command list --since 1x --resource d", "deliveries"),
+        ("command list --effect ", "credit debit store"),
+        ("command redrive --resource deliveries --effect ", "store"),
+        ("resource mode l", "ledger"),
+        ("resource claim l", "ledger"),
+        ("member remove ", "n1 n2 n3"),
+        ("member promote ", ""),
+        ("cluster transfer-leader n", "n1 n2 n3"),
+        ("check quorum-critical n3", "n3"),
+        ("explain outcome", "OUTCOME_UNKNOWN"),
+    ],
+)
+def test_completion_completes(shop: Cluster, line: str, offered: str) -> None:
+    assert completions(line, FENCEPOST_ENDPOINTS=shop.endpoints) == offered.split()
+
+
+def test_completion_uses_the_flags_and_is_silent_without_a_cluster(shop: Cluster) -> None:
+    nowhere = {"FENCEPOST_ENDPOINTS": unused_address()}
+    assert completions(f"--endpoints {shop.endpoints} submit l", **nowhere) == ["ledger"]
+    assert completions(f"submit --endpoints {shop.endpoints} l", **nowhere) == ["ledger"]
+    assert completions("submit l", **nowhere) == completions("submit l", FENCEPOST_ENDPOINTS="invalid") == []
 
 
 def test_a_command_loads_only_what_it_needs() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import pytest
@@ -94,6 +95,7 @@ def test_a_submission_takes_its_times_along(cluster: Cluster) -> None:
         ("--not-before", "tomorrow"),
         ("--deadline", "2027-01-31T08:00"),
         ("--deadline", "+5"),
+        ("--deadline", "+1h30"),
         ("--not-before", "+2h", "--deadline", "+1h"),
         ("--bulk", "-", "--deadline", "+1h"),
     ],
@@ -104,6 +106,28 @@ def test_a_time_that_is_none_is_2_and_nothing_was_sent(cluster: Cluster, argumen
     assert not cluster.tap.submissions
 
 
-def test_a_moment_is_exact() -> None:
-    assert parse_time("1970-01-01T00:00:01.5Z", 0) == 1_500_000_000
-    assert parse_time("+250ms", 7) == 250_000_007
+@pytest.mark.parametrize(
+    ("text", "ns"),
+    [
+        ("1970-01-01T00:00:01.5Z", 1_500_000_000),
+        ("+250ms", 10_000 * S + 250_000_000),
+        ("+1h30m", 15_400 * S),
+        ("+1h 30m 5s", 15_405 * S),
+        ("-1.5h", 4600 * S),
+        ("1970-01-03", 172_800 * S),
+        (" 19700103z ", 172_800 * S),
+        ("1970-01-03+01:00", 169_200 * S),
+        ("1970-01-03-01", 176_400 * S),
+        ("1970-01-03 01:00z", 176_400 * S),
+    ],
+)
+def test_forms_of_a_time(text: str, ns: int) -> None:
+    assert parse_time(text, 10_000 * S) == ns
+
+
+@pytest.mark.parametrize("text", ["2027-01-31T08:00", "2027-01-31 08", "2027-W05-1", "31.01.2027", "2027-02-30"])
+def test_every_suggested_time_works(text: str) -> None:
+    with pytest.raises(ValueError, match="; write ") as raised:
+        parse_time(text, 0)
+    suggestions = re.findall(r"[-+\d]\S*[^\s,]", str(raised.value).partition("; write ")[2])
+    assert len([parse_time(each, time.time_ns()) for each in suggestions]) >= 2

@@ -1,0 +1,44 @@
+"""Shell completion of names that only the cluster knows. It offers nothing if no node answers quickly."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+import click
+
+from ...raft.core.errors import FencepostError
+from ..app import session_of
+
+if TYPE_CHECKING:
+    from ...raft.api.status import Status
+
+TIMEOUT_S = 1.0
+
+Completer = Callable[[click.Context, click.Parameter, str], list[str]]
+
+
+def _from_status(names: Callable[[Status, click.Context], Iterable[str]]) -> Completer:
+    def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
+        from ...raft.api.status import GetStatus
+
+        try:
+            status = session_of(ctx).run(lambda client: client.ask(GetStatus(), leader=False, timeout_s=TIMEOUT_S))
+        except FencepostError:
+            return []
+        return sorted({name for name in names(status, ctx) if name.startswith(incomplete)})
+
+    return complete
+
+
+def _effects(status: Status, ctx: click.Context) -> Iterable[str]:
+    """The effects of the resource that was named before, or else of all."""
+    named = [each for name, each in status.resources.items() if ctx.params.get("resource") in (None, name)]
+    return (effect for each in named for effect in each.effects or ())
+
+
+resource_names = _from_status(lambda status, _: status.resources)
+effect_names = _from_status(_effects)
+member_names = _from_status(lambda status, _: (*status.voters, *status.outgoing, *status.learners))
+voter_names = _from_status(lambda status, _: status.voters)
+learner_names = _from_status(lambda status, _: status.learners)
