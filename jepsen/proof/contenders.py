@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 
+from ...raft.api.cluster import UpgradeCluster
 from ...raft.coordination.token import ScopeToken
 from ...raft.core.errors import FencepostError, LeaseLost, Outcome, StaleLeader
 from ...raft.core.level import LevelTooLow
@@ -87,7 +88,7 @@ class Contenders:
             self._world.note(holder.name, "lost", scope)
         except LevelTooLow:  # The starting states have level 1, so these runs also upgrade under faults.
             with suppress(FencepostError):
-                await holder.session.call("cluster.upgrade")
+                await holder.session.ask(UpgradeCluster())
             await asyncio.sleep(0.5)
 
     async def _work(self, holder: HolderProcess, leader: Leader, steps: int) -> None:

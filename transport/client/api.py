@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
+from typing import TYPE_CHECKING
 
 from ...raft.core.errors import CommandInvalid, ConfigurationError, FencepostError
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
@@ -15,15 +16,16 @@ from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials
 from .admin import AdminClient
 from .bulk import C, submit_window
-from .channel import session_of
 from .claim import TTL_S, terms_of
 from .command import converted
 from .engine import Engine
-from .holder import Campaign
 from .link import ClientOptions
 from .loops import Engines
 from .reroutes import Reroutes
 from .search import SWEEP_S
+
+if TYPE_CHECKING:
+    from .holder import Campaign
 
 
 class Client(AdminClient):
@@ -90,8 +92,8 @@ class Client(AdminClient):
             )
             return Engine(addresses, options)
 
-        engines = self._engines = Engines(make_engine)
-        self._session = lambda: session_of(engines.current(), clock, randomness)
+        self._engines = Engines(make_engine)
+        self._clock, self._randomness = clock, randomness
 
     async def __aenter__(self) -> Client:
         return self
@@ -175,7 +177,13 @@ class Client(AdminClient):
         ``timeout_s`` limits the wait; 0 tries once, and None also waits through outages. Raises :class:`ScopeHeld`,
         :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
         """
-        return Campaign(self._session, terms_of(scope, ttl_s, margin_s, holder, timeout_s), self._timeout_s)
+        from .channel import session_of  # Imported here, because most programs hold no scope.
+        from .holder import Campaign
+
+        terms = terms_of(scope, ttl_s, margin_s, holder, timeout_s)
+        return Campaign(
+            lambda: session_of(self._engines.current(), self._clock, self._randomness), terms, self._timeout_s
+        )
 
 
 def _checked_proposal(data: object) -> bytes:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import FencepostError
 from ...raft.ports import Answer, AnswerStatus
@@ -27,7 +27,9 @@ from .link import ClientLink, ClientOptions
 from .requests import Request, closed_error, closing_of, expiry_of, failure_of, no_endpoint, refusal_of, too_late
 from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
-from .session import Session
+
+if TYPE_CHECKING:
+    from .session import Session
 
 FLUSH_REQUESTS = 256
 """A queue of this length is sent immediately, so that the cluster works while the client prepares more."""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
 
+from ...raft.api.leases import SaveCheckpoint
 from ...raft.coordination.protocol import CHECKPOINT_BYTES_MAX
 from ...raft.coordination.token import ScopeToken
 from ...raft.core.errors import CommandInvalid, FencepostError, LeaseLost, NoLeader, Outcome, ScopeHeld
@@ -87,11 +88,10 @@ class Leader(Holding):
             raise CommandInvalid(f"a checkpoint is a bytes object of at most {CHECKPOINT_BYTES_MAX} bytes")
         claim, backoff = self._claim, Backoff(self._session.randomness)
         self._saves = sequence = self._saves + 1
+        request = SaveCheckpoint(self._session.secret, claim.number, claim.token, sequence, checkpoint)
         while True:
             try:
-                await self._session.call(
-                    "lease.checkpoint", lease=claim.number, token=claim.token, sequence=sequence, data=checkpoint
-                )
+                await self._session.ask(request)
                 break
             except FencepostError as error:
                 if isinstance(error, LeaseLost):

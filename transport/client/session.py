@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Protocol
 
+from ...raft.api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases, WaitForLeases
+from ...raft.api.method import R, Request, to_wire
 from ...raft.coordination.protocol import BATCH_MAX, WAIT_S, Standing
 from ...raft.coordination.timetable import Timetable
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, Outcome
@@ -62,7 +64,7 @@ class Session:
         self.closed = False
         self.failure: FencepostError | None = None
         """Why the latest call failed, if it did."""
-        self._secret = secret
+        self.secret = secret
         self._last_number = 0
         self._claims: dict[int, Claim] = {}
         self._held: dict[str, Claim] = {}
@@ -105,10 +107,10 @@ class Session:
             task.cancel()
         return list(self._tasks)
 
-    async def call(self, method: str, timeout_s: float = ATTEMPT_S, **parameters: Any) -> Any:
+    async def ask(self, request: Request[R], timeout_s: float = ATTEMPT_S) -> R:
         try:
             async with asyncio.timeout(timeout_s):
-                return await self.channel.call(method, {"session": self._secret, **parameters})
+                return request.parse_reply(await self.channel.call(request.method.name, to_wire(request)))
         except TimeoutError as error:
             raise NoLeader(f"no leader answered within {timeout_s:.2g} s", next_step="fencepost status") from error
 
@@ -150,7 +152,7 @@ class Session:
         rows = [(c.number, c.terms.scope, c.terms.ttl_ms, c.terms.holder, c.terms.timeout_s != 0) for c in claims]
         sent_ns = self.now_ns()
         try:
-            reply = await self.call("lease.grant", leases=rows)
+            reply = await self.ask(GrantLeases(self.secret, rows))
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
@@ -179,7 +181,7 @@ class Session:
         timeout_s = min(min(claim.terms.usable_ns for claim in claims) / 3e9, ATTEMPT_S)
         sent_ns = self.now_ns()
         try:
-            reply = await self.call("lease.keep_alive", timeout_s, leases=[(c.number, c.token) for c in claims])
+            reply = await self.ask(RenewLeases(self.secret, [(c.number, c.token) for c in claims]), timeout_s)
         except FencepostError as error:
             for claim in claims:
                 if error.outcome is Outcome.REFUSED and not claim.token and not claim.lost:
@@ -190,7 +192,7 @@ class Session:
 
     async def _revoke(self, claims: list[Claim]) -> None:
         try:
-            await self.call("lease.revoke", leases=[claim.number for claim in claims])
+            await self.ask(RevokeLeases(self.secret, [claim.number for claim in claims]))
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
@@ -203,7 +205,7 @@ class Session:
         try:
             while self._claims:
                 try:
-                    numbers = (await self.call("lease.wait", WAIT_S + ATTEMPT_S))["leases"]
+                    numbers = (await self.ask(WaitForLeases(self.secret), WAIT_S + ATTEMPT_S)).leases
                     backoff.reset()
                 except FencepostError:
                     await asyncio.sleep(backoff.next_s())
@@ -220,9 +222,9 @@ class Session:
 
     # -- the state of claims ------------------------------------------------------------------------
 
-    def _confirm(self, claims: list[Claim], reply: dict[str, Any], sent_ns: int) -> None:
+    def _confirm(self, claims: list[Claim], reply: Reports, sent_ns: int) -> None:
         now = self.now_ns()
-        reports = {report[0]: report for report in reply["leases"]}
+        reports = {report[0]: report for report in reply.leases}
         for claim in claims:
             if claim.number not in self._claims:
                 continue
