@@ -59,6 +59,19 @@ class LogStore(Protocol):
         """Write and sync the queue, then close. Blocks until the writer has stopped."""
 
 
+class Erasure(NamedTuple):
+    """How far a log has come with removing entries from its files."""
+
+    done: bool
+    compact_to: int = 0
+    """The log must be compacted up to this index first. 0 if it waits for any write."""
+
+
+class ErasableLog(Protocol):
+    def erase_through(self, index: int) -> Erasure:
+        """Ask that no file hold the entries up to ``index``, which are committed. Does not block."""
+
+
 class SnapshotStore(Protocol):
     """Snapshots on disk. Methods block, so a server calls them one at a time on a separate thread.
 
@@ -73,6 +86,9 @@ class SnapshotStore(Protocol):
 
         The newest two stay readable, because a leader may still be sending the previous one.
         """
+
+    def delete_before(self, index: int) -> bool:
+        """Delete the snapshots that end before ``index``, except the newest. False if a reader still needs a part."""
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
         """Read up to ``length`` bytes. Raises :class:`NotFound` if the snapshot was deleted."""

@@ -45,6 +45,7 @@ from ..raft.node.leases.scope_calls import ScopeCalls
 from ..raft.node.log_reader import LogReader
 from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
+from ..raft.node.purging import DiskPurger
 from ..raft.node.readiness import readiness
 from ..raft.node.runner import BlockingRunner
 from ..raft.node.service import ClientService
@@ -218,6 +219,7 @@ class AssembledNode:
         self.gate = Gate(loop, self.service)
         loop.observe(self.levels)
         loop.observe(self.gate)
+        loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
         # Answers go out before effects are started, so that clients work meanwhile.

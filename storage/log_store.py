@@ -21,6 +21,7 @@ from ..raft.core.entry import Entry
 from ..raft.core.errors import StorageError, StorageFull
 from ..raft.core.events import Persist
 from ..raft.logs import get_logger
+from ..raft.ports import Erasure
 from .admission import Admission
 from .chain import Manifest, last_segment, remove_before, write_manifest
 from .disk import Disk
@@ -219,6 +220,12 @@ class FileLogStore:
     def read(self, start: int, end: int, bytes_max: int) -> list[Entry]:
         """``LogStore.read``. On any thread, beside the writer."""
         return self._entry_reader.read(start, end, bytes_max)
+
+    def erase_through(self, index: int) -> Erasure:
+        """``ErasableLog.erase_through``. On any thread. The writer acts on it after each later write."""
+        self._tail.erase_through = index
+        known_for, erasure = self._tail.erasure
+        return erasure if known_for == index else Erasure(done=False)
 
     def close(self) -> None:
         """Finish what was queued, seal the log, end the thread. Blocks until that is done.

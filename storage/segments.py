@@ -226,6 +226,12 @@ class ActiveSegment:
         except OSError as error:
             raise disk_failure(error, "finishing", self.path) from error
 
+    def erase_old_records(self) -> None:
+        """Cut off what is left of the segment that this file was before it was recycled."""
+        if self._old_bytes > self.end:
+            self.finish()
+            self._allocated, self._old_bytes = self.end, 0
+
     def close(self) -> None:
         with contextlib.suppress(OSError):
             self._file.close()

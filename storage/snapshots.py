@@ -109,6 +109,14 @@ class FileSnapshotStore:
             draft.discard()
             raise
 
+    def delete_before(self, index: int) -> bool:
+        if self._receiving is not None and self._receiving.draft.label.last_index < index:
+            self._forget_receiving()
+        newest = self._newest
+        with self._final():
+            kept = {name for place, name in self._names() if place[0] >= index}
+            return self._keep_only(kept if newest is None else kept | {newest.path.name})
+
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
         """See the port. A part never spans two files, and each file is verified before its first part is given.
 
@@ -218,9 +226,14 @@ class FileSnapshotStore:
 
     def _prune(self, published: SnapshotFile, newest: SnapshotFile) -> None:
         """Delete the older ones. Only now: what takes their place is durable (S14)."""
-        names = sorted((place, name) for name in names_in(self._disk, self._folder) if (place := snapshot_place(name)))
-        kept = {name for _, name in names[-self._kept :]} | {published.path.name, newest.path.name}
-        gone = [name for _, name in names if name not in kept]
+        self._keep_only({name for _, name in self._names()[-self._kept :]} | {published.path.name, newest.path.name})
+
+    def _names(self) -> list[tuple[tuple[int, int], str]]:
+        """The index and term, and the name, of each snapshot file, oldest first."""
+        return sorted((place, name) for name in names_in(self._disk, self._folder) if (place := snapshot_place(name)))
+
+    def _keep_only(self, kept: set[str]) -> bool:
+        gone = [name for _, name in self._names() if name not in kept]
         try:
             for name in gone:
                 self._disk.unlink(self._folder / name)
@@ -229,9 +242,9 @@ class FileSnapshotStore:
         except OSError as error:
             raise disk_failure(error, "tidying", self._folder) from error
         self._files = {label: file for label, file in self._files.items() if file.path.name in kept}
-        self._prune_volumes()
+        return self._prune_volumes()
 
-    def _prune_volumes(self) -> None:
+    def _prune_volumes(self) -> bool:
         kept = set(filter(snapshot_place, names_in(self._disk, self._folder)))
         referenced = {name for file in self._files.values() for name in file.volumes}
         for name in sorted(kept - {file.path.name for file in self._files.values()}):
@@ -239,7 +252,7 @@ class FileSnapshotStore:
                 referenced.update(read_header(self._disk, self._folder / name, self._owner).volumes)
         if self._receiving is not None:
             referenced.update(self._receiving.draft.volumes)
-        self._volumes.prune(referenced)
+        return self._volumes.prune(referenced)
 
     def _forget_receiving(self) -> None:
         intake, self._receiving = self._receiving, None

@@ -130,6 +130,11 @@ class Spare:
         self._forget()
         return segment
 
+    @property
+    def recycled(self) -> bool:
+        """Whether it holds old records."""
+        return self._old_seed is not None
+
     def give_up(self) -> bool:
         """Delete the spare; whether there was one."""
         if self._file is None:

@@ -86,6 +86,10 @@ class Standing:
         """The number of the segment that the log has to be read from; 0 where that is not known."""
         return max((start.number for start in self._starts if start.last_index <= self.compact_to), default=0)
 
+    def start_after(self, index: int) -> Start | None:
+        """The first segment that the log can be read from, and that begins after ``index``."""
+        return next((start for start in self._starts if start.last_index >= index), None)
+
     def holds_freed(self) -> bool:
         """Whether the segment in use holds entries that are no longer needed."""
         return (

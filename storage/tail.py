@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ..raft.core.errors import StorageFull
+from ..raft.ports import Erasure
 from .chain import Manifest, roll, trim
 from .disk import Disk
 from .entry_reader import EntryIndex
@@ -51,6 +52,10 @@ class LogTail:
         """A moving average of the record size."""
         self._unlooked_bytes = 0
         """Appended since the room was last told."""
+        self.erase_through = 0
+        """No file should hold the entries up to this index. Set by any thread."""
+        self.erasure = (0, Erasure(done=True))
+        """The last such index that the writer acted on, and how far it got. Read by any thread."""
 
     @property
     def directory(self) -> Path:
@@ -87,6 +92,8 @@ class LogTail:
             self.roll()
             if freed:
                 self._trim()
+        if self.erasure != (index := self.erase_through, Erasure(done=True)):
+            self.erasure = (index, self._erase(index))
         written, self._unlooked_bytes = self._unlooked_bytes, 0
         self._mean_bytes += (written - self._mean_bytes) // 32
         preallocate = self._mean_bytes < PREALLOCATE_BELOW_BYTES
@@ -95,6 +102,22 @@ class LogTail:
         self.room.wrote(written)
         if preallocate:
             self._spare.prepare(self.segment.end)
+
+    def _erase(self, index: int) -> Erasure:
+        """Only whole segments are deleted, so the one in use ends if it holds such entries."""
+        if self._standing.last_index < index:
+            return Erasure(done=False)  # The write that resets the log to a received snapshot is still to come.
+        if self._standing.start_after(index) is None:
+            self.roll()
+            self._trim()
+        start = self._standing.start_after(index)
+        assert start is not None
+        if start.number > self.first_segment:
+            return Erasure(done=False, compact_to=start.last_index)
+        self.segment.erase_old_records()
+        if self._spare.recycled:
+            self._spare.give_up()
+        return Erasure(done=True)
 
     def roll(self) -> None:
         self.segment = segment = roll(

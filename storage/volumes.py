@@ -94,8 +94,8 @@ class VolumeFiles:
             self._in_use.add(volume)
         return volume
 
-    def prune(self, referenced: set[VolumeName]) -> None:
-        """Delete the others. A deletion that a crash undoes is repeated next time."""
+    def prune(self, referenced: set[VolumeName]) -> bool:
+        """Delete the others. False if some stay because they are in use. A deletion that a crash undoes is repeated."""
         needed = referenced | {volume.name for volume in self._in_use}
         self._verified &= needed
         present = set(names_in(self._disk, self._folder))
@@ -108,6 +108,7 @@ class VolumeFiles:
                     self._disk.unlink(self._folder / name)
         except OSError as error:
             raise disk_failure(error, "tidying", self._folder) from error
+        return needed == referenced
 
 
 def _file_name(name: VolumeName) -> str:

@@ -149,6 +149,22 @@ class SnapshotNotTaken(NamedTuple):
     now: int
 
 
+class TakeSnapshot(NamedTuple):
+    """Ask for a snapshot of what is applied, although no limit is reached. Ignored if none can be taken now."""
+
+    now: int
+
+
+class CompactLog(NamedTuple):
+    """Compact the log up to ``index``, even if that leaves fewer entries than the options retain.
+
+    Ignored while no snapshot covers the index or a live follower lacks it. Otherwise it always yields a write.
+    """
+
+    now: int
+    index: int  # type: ignore[assignment]  # shadows tuple.index
+
+
 class ChunkUnavailable(NamedTuple):
     """A chunk from ``Effects.chunks`` could not be read. The transfer restarts with the newest snapshot."""
 
@@ -203,6 +219,8 @@ Event = (
     | Read
     | SnapshotTaken
     | SnapshotNotTaken
+    | TakeSnapshot
+    | CompactLog
     | ChunkUnavailable
     | EntriesRead
     | ChunkStored

@@ -16,15 +16,21 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
         # Entries left on disk were counted at startup.
         first = max(applied_before + 1, state.log.window_start)
         state.applied_bytes += state.sizes.add_entries(state.log.slice(first, applied))
-    if state.snapshot_wanted or state.now < state.snapshot_again_at:
-        return
     newest = 0 if state.snapshot is None else state.snapshot.last_index
     by_entries = options.snapshot_entries and applied - newest >= options.snapshot_entries
     by_bytes = options.snapshot_bytes and state.applied_bytes >= options.snapshot_bytes
+    if by_entries or by_bytes:
+        ask_for_snapshot(state)
+
+
+def ask_for_snapshot(state: RaftState) -> None:
+    if state.snapshot_wanted or state.now < state.snapshot_again_at:
+        return
+    applied, newest = state.apply_reported, 0 if state.snapshot is None else state.snapshot.last_index
     # A node that joins does not know the configuration the cluster began with, and labels nothing before
     # it has applied the one that made it a member.
     known = bool(state.configuration_at(applied)[1].voters)
-    if (by_entries or by_bytes) and applied > newest and known and not _is_sending_an_older(state):
+    if applied > newest and known and not is_sending_an_older(state):
         state.snapshot_wanted = True
         state.labelled_bytes = state.applied_bytes
         state.out.take_snapshot = label_at(state, applied)
@@ -34,7 +40,7 @@ PARTS_MISSED_MAX = 4
 """A transfer stalled for this many chunk timeouts no longer delays new snapshots."""
 
 
-def _is_sending_an_older(state: RaftState) -> bool:
+def is_sending_an_older(state: RaftState) -> bool:
     """Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
     can be sent, the follower would never finish one."""
     patience = PARTS_MISSED_MAX * state.options.chunk_timeout
@@ -87,3 +93,12 @@ def compact(state: RaftState) -> None:
                 index = min(index, progress.snapshot.last_index)
     if index > state.log.previous_index:
         state.compact_log(index)
+
+
+def compact_on_request(state: RaftState, index: int) -> None:
+    if index <= state.log.previous_index:
+        state.repeat_compaction()
+    elif state.snapshot is not None and index <= state.snapshot.last_index:
+        alive_since = state.now - state.options.election_timeout
+        if not any(each.match_index < index and each.contact_at > alive_since for each in state.progress.values()):
+            state.compact_log(index)

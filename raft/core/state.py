@@ -315,6 +315,11 @@ class RaftState:
         self.sizes.forget(index)
         self._write_compact_to = index
 
+    def repeat_compaction(self) -> None:
+        """Make a write that changes nothing, after which the store deletes what it no longer needs."""
+        self._open_write()
+        self._write_compact_to = self.log.previous_index
+
     def rebase_configurations(self, snapshot: Snapshot) -> None:
         """Forget configurations that a snapshot stands for."""
         later = [known for known in self._configurations if known[0] > snapshot.last_index]

@@ -21,6 +21,7 @@ from .events import (
     ChangeConfiguration,
     ChunkStored,
     ChunkUnavailable,
+    CompactLog,
     Durable,
     Effects,
     EntriesRead,
@@ -38,6 +39,7 @@ from .events import (
     SnapshotUnusable,
     StepDown,
     StorageFailed,
+    TakeSnapshot,
     Tick,
     TransferLeadership,
     Unreachable,
@@ -151,6 +153,10 @@ class Raft(RaftState):
                 snapshot.snapshot_taken(self, event)
             case SnapshotNotTaken():
                 snapshot.snapshot_not_taken(self)
+            case TakeSnapshot():
+                snapshot.ask_for_snapshot(self)
+            case CompactLog():
+                snapshot.compact_on_request(self, event.index)
             case ChunkUnavailable():
                 install_snapshot.chunk_unavailable(self, event.to)
             case ChunkStored():

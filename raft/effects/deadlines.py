@@ -71,14 +71,17 @@ class Deadlines:
 
     def pump(self, cluster_time_ns: int) -> int:
         """Propose what is due. Returns the cluster time at which more is due, or 0."""
-        while self._deadlines and self._deadlines[0][0] <= cluster_time_ns:
+        if self._proposed:
+            return 0  # This is called again when that entry is applied.
+        # One entry's worth at a time: a hundred thousand commands may share a deadline.
+        for _ in range(EXPIRED_AT_ONCE):
+            if not self._deadlines or self._deadlines[0][0] > cluster_time_ns:
+                break
             _, index = heapq.heappop(self._deadlines)
             operation = self._machine.by_index.get(index)
             if operation is not None:
                 self._overdue[index] = operation
         next_ns = self._deadlines[0][0] if self._deadlines else 0
-        if self._proposed:
-            return next_ns
         if self._overdue:
             self._expire()
         forgetting_ns = self._machine.next_forgetting_ns()

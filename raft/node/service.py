@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from operator import itemgetter
 from typing import Any
 from weakref import WeakSet
 
@@ -14,7 +16,7 @@ from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
 from ..outbox.changes import Changes
-from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, digest
+from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission
 from ..outbox.listing import operations_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
@@ -22,6 +24,7 @@ from ..outbox.retention import is_expired
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import request_failure
 from .admin.router import CallRouter
+from .budget import WorkQueue
 from .loop import RaftLoop
 from .observers import LoopObserver
 from .reads import LocalReads
@@ -42,6 +45,7 @@ _UNCOMMITTED = "leadership was lost before it committed"
 _Key = tuple[Connection, int, int]
 """A request's connection, id and :class:`Wait`."""
 _WAIT = 2
+_body = itemgetter(-1)
 _DoneWaiter = tuple[Connection, int, bool]
 """A request's connection and id, and whether it repeated a known command."""
 
@@ -62,7 +66,11 @@ class ClientService(LoopObserver):
         self._machine = machine
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
-        self.router = CallRouter(self.reads, handlers)
+        self.router = CallRouter(self.reads, handlers, WorkQueue(loop))
+        self._frames = WorkQueue(loop)
+        """A frame is never split: the log must keep a prefix of it, or lanes would lose their order."""
+        self._repeats = WorkQueue(loop)
+        """Submissions whose id is in the archive. They add nothing to the log, so others may overtake them."""
         self._submissions = _SubmissionSink(self)
         self._proposals = _ClientSink(self)
         self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
@@ -89,9 +97,20 @@ class ClientService(LoopObserver):
         self, connection: Connection, requests: list[SubmitRequest], authorize: Callable[[Command], None] | None = None
     ) -> None:
         """``authorize`` sees each command before the state is consulted, and raises to refuse it."""
+        if not self._frames.offer(partial(self._submit, connection, requests, authorize), map(_body, requests)):
+            self._overloaded(connection, requests)
+
+    def _submit(
+        self,
+        connection: Connection,
+        requests: list[SubmitRequest],
+        authorize: Callable[[Command], None] | None = None,
+        *,
+        may_read: bool = False,
+    ) -> None:
         keys: list[_Key] = []
         data: list[bytes] = []
-        known = self._machine.operations
+        resident, archive = self._machine.by_id.get, self._machine.archive
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
         for request_id, wait, body in requests:
             key = (connection, request_id, wait)
@@ -100,11 +119,16 @@ class ClientService(LoopObserver):
                 command = decode_submission(body)
                 if authorize is not None:
                     authorize(command)
-                operation = known.get(command.operation_id)
+                operation = resident(command.operation_id)
+                if operation is None and archive.may_hold(command.operation_id):
+                    if not may_read:
+                        self._repeat(connection, SubmitRequest(request_id, wait, body))
+                        continue
+                    operation = archive.get(command.operation_id)
                 if operation is not None and operation.state is not _DEAD:
                     # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
                     # "Dead" means not applied, yet a redrive can change it. So only the log may give that answer.
-                    same = operation.digest == digest(command)
+                    same = operation.is_command(command)
                     self._answer_submission(key, SubmitResult(operation, same, not same))
                 elif len(body) > entry_bytes_max:  # The core would refuse the whole batch.
                     self.refused([key], "TOO_LARGE", "")
@@ -123,8 +147,25 @@ class ClientService(LoopObserver):
             self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
         self._turn_or_flush()
 
+    def _repeat(self, connection: Connection, request: SubmitRequest) -> None:
+        def look_up() -> None:
+            if connection not in self._gone:
+                self._submit(connection, [request], may_read=True)
+
+        if not self._repeats.offer(look_up, (_body(request),)):
+            self._overloaded(connection, [request])
+
+    def _overloaded(self, connection: Connection, requests: Sequence[SubmitRequest | ProposeRequest]) -> None:
+        keys = [(connection, each.request_id, _UNTIL_DONE) for each in requests]
+        self.answer_all(keys, AnswerStatus.RETRY, "BUSY", "too many requests wait for this node")
+        self._turn_or_flush()
+
     def propose(self, connection: Connection, requests: list[ProposeRequest], *, checked: bool = False) -> None:
         """``checked`` says that this node encoded the proposals itself, so its state machine can decode them."""
+        if not self._frames.offer(partial(self._propose, connection, requests, checked), map(_body, requests)):
+            self._overloaded(connection, requests)
+
+    def _propose(self, connection: Connection, requests: list[ProposeRequest], checked: bool) -> None:
         check = None if checked else self._loop.applier.check_proposal
         keys: list[_Key] = []
         data: list[bytes] = []
@@ -165,11 +206,15 @@ class ClientService(LoopObserver):
         known = self._machine.operations.get(command.operation_id)
         if known is None:
             return _expired(command.operation_id) if is_expired(self._machine, command.operation_id) else None
-        if known.digest == digest(command):
+        if known.is_command(command):
             return None
         return OperationIdReused(
             f"operation id {command.operation_id!r} belongs to another command, at index {known.index}"
         )
+
+    def is_archived(self, operation_id: str) -> bool:
+        """Whether :meth:`refusal` has to read the disk."""
+        return self._machine.archive.may_hold(operation_id)
 
     def unfinished(self, resource: str, indexes: Sequence[int]) -> list[int]:
         """Those of a resource's commands, by log index, that have no outcome yet."""

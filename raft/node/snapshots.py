@@ -107,6 +107,17 @@ class SnapshotKeeper:
         _LOG.info("snapshot taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
         self._loop.feed(SnapshotTaken(self._loop.now(), snapshot))
 
+    def delete_before(self, index: int, done: Callable[[bool], None]) -> None:
+        """See :meth:`SnapshotStore.delete_before`."""
+
+        def deleted(everything: bool | None, error: BaseException | None) -> None:
+            if error is not None and not isinstance(error, StorageFull):
+                self._failed(error)
+            else:
+                done(bool(everything))
+
+        self._run(partial(self._store.delete_before, index), deleted)
+
     # -- sending ----------------------------------------------------------------------------------
 
     def read(self, chunk: ReadChunk) -> None:

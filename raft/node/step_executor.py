@@ -18,6 +18,7 @@ from ..logs import get_logger
 from ..outbox.changes import changes_of
 from ..ports import Clock, LogStore, Transport
 from .apply.backlog import ApplyBacklog
+from .budget import Budget
 from .cluster_time import ClusterTime
 from .handle import LoopHandle
 from .log_reader import LogReader
@@ -28,6 +29,10 @@ from .waiters.reads import Reads
 from .waiters.transfers import Transfers
 
 _LOG = get_logger("fencepost.node")
+
+FIRST_SLICE_ENTRIES = 16
+SLICE_ENTRIES = 64
+"""The budget is checked after this many entries. Each check costs about as much as applying three commands."""
 
 
 class Host(LoopHandle, Protocol):
@@ -83,6 +88,8 @@ class StepExecutor:
         elif effects.apply_to:
             self._backlog.up_to(effects.apply_to)
         if effects.take_snapshot is not None:
+            if self.postponed:  # The snapshot may be of entries that an earlier step reported.
+                self.apply_postponed()
             self._backlog.snapshot(effects.take_snapshot)
         for lost in effects.lost_entries:
             self._reject_follower(lost)
@@ -139,8 +146,14 @@ class StepExecutor:
             observer.restored(snapshot)
         self.reads.applied(snapshot.last_index)
 
-    def _apply(self, entries: list[Entry]) -> None:
-        results: list[Any] = self._applier.apply(entries)
+    def _apply(self, entries: list[Entry], budget: Budget) -> None:
+        results: list[Any] = []
+        # The slices grow while the budget lasts, so that a few slow entries do not overrun it by much.
+        size = FIRST_SLICE_ENTRIES
+        while len(results) < len(entries) and (not results or budget.has_time()):
+            results += self._applier.apply(entries[len(results) : len(results) + size])
+            size = min(2 * size, SLICE_ENTRIES)
+        entries = entries[: len(results)]
         self.waiters.applied(entries, results)
         for observer in self.observers:
             observer.applied(entries, results)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from itertools import groupby
+from itertools import groupby, islice, takewhile
 from struct import Struct
 from typing import TypeVar
 
@@ -16,7 +16,7 @@ from msgspec import Raw
 
 from ..core.contents import Volume, VolumeName
 from ..core.errors import StorageError
-from .blocks import Block, Head, Run, decode_operation, encode_block
+from .blocks import Block, Head, Run, decode_operation, encode_block, encode_rest
 from .operation import Operation
 
 VOLUME_BYTES = 8 << 20
@@ -82,8 +82,7 @@ class Archive:
         """Make the operations of the next block known."""
         self._buckets = self._buckets or [b""] * (_BUCKET_MASK + 1)
         number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
-        block.indexes = memoryview(Struct(f"{len(head.ids)}Q").pack(*sorted(head.indexes))).cast("Q")
-        block.states = tuple({run.state: None for run in head.runs})
+        _summarize(block, head)
         if self.blocks:
             while self._lows and self._lows[-1].indexes[0] > block.indexes[0]:
                 self._lows.pop()
@@ -110,18 +109,22 @@ class Archive:
 
     def get(self, operation_id: str) -> Operation | None:
         """A copy of the operation with that id."""
-        if not self.count or operation_id > self._highest.get(len(operation_id), ""):
+        if not self.may_hold(operation_id):
             return None
         hashed = hash(operation_id)
-        bucket = self._buckets[hashed & _BUCKET_MASK]
-        if not bucket.partition(_KEY(hashed))[1]:  # Faster than find() or ``in``.
-            return None
-        for other, number in _RECORD.iter_unpack(bucket):
+        for other, number in _RECORD.iter_unpack(self._buckets[hashed & _BUCKET_MASK]):
             if other == hashed:
                 ids, start = self._head(number)[0].ids, self._start(number)
                 if operation_id in ids[start:]:
                     return self.operation(number, ids.index(operation_id, start))
         return None
+
+    def may_hold(self, operation_id: str) -> bool:
+        """Whether :meth:`get` has to read a block, which takes about a hundred times as long."""
+        if not self.count or operation_id > self._highest.get(len(operation_id), ""):
+            return False
+        hashed = hash(operation_id)
+        return bool(self._buckets[hashed & _BUCKET_MASK].partition(_KEY(hashed))[1])  # Faster than find() or ``in``.
 
     def operation(self, number: int, position: int) -> Operation:
         head, runs = self._head(number)
@@ -188,6 +191,32 @@ class Archive:
             if self._lows[0] is self.blocks[self.first]:
                 self._lows.popleft()
         return block
+
+    def cut_forgotten(self) -> int:
+        """Replace the first volume by one without its forgotten operations. Returns the change of the digest terms."""
+        if not self.blocks or not (self.skipped or self.blocks[self.first].offset):
+            return 0
+        old = self.blocks[self.first]
+        head, data = encode_rest(self._front[0], old.records(), self.skipped)
+        if self.volumes:
+            end = old.offset + old.size
+            joined = data + memoryview(old.volume.read(0, old.volume.name.size))[end:]
+            volume = Volume(VolumeName(self.first, len(joined), google_crc32c.value(joined)), joined)
+            self.volumes[0], new = volume, Block(volume, 0)
+            for block in takewhile(lambda each: each.volume is old.volume, islice(self.blocks.values(), 1, None)):
+                block.volume, block.offset = volume, block.offset - end + len(data)
+        else:
+            self.loose[0] = new = Block(Volume(VolumeName(self.first, len(data), 0), data), 0)
+        _summarize(new, head)
+        self.blocks[self.first], self.skipped, self._front = new, 0, _spread(head)
+        self._heads.pop(self.first, None)
+        self._records.pop(self.first, None)
+        return new.term - old.term
+
+
+def _summarize(block: Block, head: Head) -> None:
+    block.indexes = memoryview(Struct(f"{len(head.ids)}Q").pack(*sorted(head.indexes))).cast("Q")
+    block.states = tuple({run.state: None for run in head.runs})
 
 
 def _spread(head: Head) -> tuple[Head, list[Run]]:

@@ -7,7 +7,7 @@ the head can be read alone. Blocks enter the state digest: a change to these byt
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import groupby
+from itertools import accumulate, groupby
 from operator import attrgetter
 from struct import Struct
 from typing import Any, NamedTuple
@@ -63,10 +63,20 @@ def encode_block(operations: list[Operation]) -> tuple[Head, bytes]:
         shared = msgspec.Raw(_encode([] if first.stored_digest else rows))
         runs.append(Run(len(run), first.resource, effect, first.state, term, submitted_ns, first.finished_ns, shared))
     head = Head([each.operation_id for each in operations], [each.index for each in operations], runs)
+    return head, _pack(head, records)
+
+
+def encode_rest(head: Head, records: list[msgspec.Raw], skipped: int) -> tuple[Head, bytes]:
+    """A block without its first ``skipped`` operations, which are whole runs."""
+    ends = accumulate(run.length for run in head.runs)
+    runs = [run for run, end in zip(head.runs, ends, strict=True) if end > skipped]
+    rest = Head(head.ids[skipped:], head.indexes[skipped:], runs)
+    return rest, _pack(rest, records[skipped:])
+
+
+def _pack(head: Head, records: list[Any]) -> bytes:
     front, body = _encode(head), _encode(records)
-    return head, _HEADER.pack(
-        len(front), google_crc32c.value(front), len(body), google_crc32c.value(body)
-    ) + front + body
+    return _HEADER.pack(len(front), google_crc32c.value(front), len(body), google_crc32c.value(body)) + front + body
 
 
 def decode_operation(operation_id: str, index: int, run: Run, record: msgspec.Raw) -> Operation:

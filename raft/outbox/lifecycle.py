@@ -82,7 +82,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
     known = state.operations.get(operation_id)
     if known is not None:
         # Deduplicate on apply: two leaders may have accepted the same id, and all replicas must agree.
-        reused = known.digest != digest(command)
+        reused = not known.is_command(command)
         return SubmitResult(known, not reused, reused)
     if state.forgotten_ids_ns and is_expired(state, operation_id):
         return Expired(operation_id)
@@ -113,7 +113,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
 
     Stops after an entry of time ``due_ns`` or later. This is the hot path: ``place_operation`` is inlined.
     """
-    decode, archived = UNTIMED_DECODER.decode, state.archive.get
+    decode, archived = UNTIMED_DECODER.decode, state.archive.may_hold
     by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
     old_ids = id_bound(state.forgotten_ids_ns) if state.forgotten_ids_ns else ""
     current, part_end = None, 0
@@ -126,7 +126,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
         except DecodeError:
             return
         ids = by_id[hash(operation_id) & mask]
-        if operation_id in ids or archived(operation_id):
+        if operation_id in ids or (archived(operation_id) and state.archive.get(operation_id)):
             return
         if operation_id <= old_ids and is_expired(state, operation_id):
             return

@@ -101,7 +101,7 @@ class OutboxMachine(OutboxState):
         return lowest or self.last_applied + 1
 
     def next_forgetting_ns(self) -> int:
-        """Cluster time at which the next operation is to be forgotten; 0 if none is."""
+        """Cluster time at which the next operation is to be forgotten or purged; 0 if none is."""
         return retention.next_due_ns(self)
 
     def snapshot(self) -> Contents:

@@ -8,7 +8,7 @@ from msgspec import Struct, field
 
 from ..core.command_state import CommandState
 from ..core.token import FencingToken
-from .codec import digest_fields
+from .codec import Command, digest_fields
 
 OperationState = CommandState
 
@@ -78,6 +78,15 @@ class Operation(Struct, array_like=True, eq=False, gc=False):
     @property
     def digest(self) -> bytes:
         return self.stored_digest or digest_fields(self.resource, self.effect, self.lane, self.payload)
+
+    def is_command(self, command: Command) -> bool:
+        """The same as comparing digests, but a small command need not pay for hashing a large one."""
+        return (
+            self.payload == command.payload
+            and self.resource == command.resource
+            and self.effect == command.effect
+            and self.lane == command.lane
+        )
 
     @property
     def history(self) -> list[HistoryRow]:

@@ -16,6 +16,11 @@ def time_in_id_ns(operation_id: str) -> int:
     return int(digits, 16) * 1_000_000 if _HEXADECIMAL.issuperset(digits) else 0
 
 
+def has_uuid_variant(operation_id: str) -> bool:
+    """Whether an id with a timestamp has the variant of RFC 9562. Three in four hashes in the form of a UUID do not."""
+    return operation_id[19] in "89abAB"
+
+
 def believed_time_ns(operation_id: str, cluster_time_ns: int) -> int:
     """The id's timestamp, or 0 if it is too far ahead of ``cluster_time_ns``."""
     time_ns = time_in_id_ns(operation_id)

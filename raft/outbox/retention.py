@@ -1,14 +1,20 @@
 """Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept.
 
 Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
+
+Forgetting a command leaves its bytes in the first volume of the archive, which may stay in use for weeks. So from
+feature level 3 the forgetting is followed by a *purge*, which cuts them out. It is part of applying, so that all nodes
+keep the same volumes. Each node then deletes the files that predate the purge (``node.purging``).
 """
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from ..core.entry import Entry
 from .codec import Retention
-from .operation_id import believed_time_ns, latest_believed_ns, time_in_id_ns
-from .state import OutboxState
+from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
+from .state import OutboxState, Purge
 from .state_digest import operation_terms, record_term, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
@@ -16,6 +22,9 @@ COUNT_AGE_NS = 600 * 1_000_000_000
 
 FORGOTTEN_AT_ONCE = 64
 """Commands forgotten per entry, plus ties, so that no entry takes much longer than others."""
+
+PURGE_INTERVAL_NS = 3600 * 1_000_000_000
+"""The time between purges, unless the retention is shorter. Each one costs every node a snapshot."""
 
 
 def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> None:
@@ -27,10 +36,24 @@ def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> N
 
 def is_expired(state: OutboxState, operation_id: str) -> bool:
     """Whether an unknown id is old enough to have been forgotten."""
-    return 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns
+    if not 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns:
+        return False
+    return state.level < 3 or has_uuid_variant(operation_id)
 
 
 def next_due_ns(state: OutboxState) -> int:
+    """Cluster time at which :func:`forget_old` has something to do; 0 if it has not."""
+    forgetting_ns, purge_ns = _forgetting_due_ns(state), _purge_due_ns(state)
+    return min(forgetting_ns, purge_ns) if forgetting_ns and purge_ns else forgetting_ns or purge_ns
+
+
+def _purge_due_ns(state: OutboxState) -> int:
+    if state.level < 3 or state.forgotten == state.purge.forgotten:
+        return 0
+    return state.purge.time_ns + min(state.retention.age_limit_ns or PURGE_INTERVAL_NS, PURGE_INTERVAL_NS)
+
+
+def _forgetting_due_ns(state: OutboxState) -> int:
     """Cluster time at which the next operation is to be forgotten; 0 if none is."""
     count = state.archive.count + len(state.ended)
     if not count:
@@ -50,13 +73,30 @@ def forget_old(state: OutboxState) -> None:
     enough, last_ns = state.forgotten + FORGOTTEN_AT_ONCE, -1
     while state.archive.count or state.ended:
         ended_ns = _oldest_ns(state)
-        if ended_ns != last_ns and (state.forgotten >= enough or not 0 < next_due_ns(state) <= state.cluster_time_ns):
+        if ended_ns != last_ns and (state.forgotten >= enough or not _is_due(state, _forgetting_due_ns(state))):
             break
         last_ns = ended_ns
         count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
         state.forgotten += count
         if time_ns > state.forgotten_ids_ns:
             state.forgotten_ids_ns = time_ns
+    # During a mass expiry the purge waits for the last command, which would otherwise stay for another interval.
+    if _is_due(state, _purge_due_ns(state)) and not _is_due(state, _forgetting_due_ns(state)):
+        state.terms = sum_of(state.terms + state.archive.cut_forgotten())
+        state.purge = Purge(state.last_applied, state.cluster_time_ns, state.forgotten, _last_forgotten_index(state))
+
+
+def _is_due(state: OutboxState, time_ns: int) -> bool:
+    return 0 < time_ns <= state.cluster_time_ns
+
+
+def _last_forgotten_index(state: OutboxState) -> int:
+    """Commands are forgotten in the order of their ends, so all that are forgotten ended before the oldest one left."""
+    archive, ended = state.archive, state.ended
+    if archive.count:
+        return archive.operation(archive.first, archive.skipped).rows[-1].index - 1
+    tied = takewhile(lambda each: each.finished_ns == ended[0].finished_ns, ended)
+    return min((each.rows[-1].index - 1 for each in tied), default=state.last_applied)
 
 
 def forget_run(state: OutboxState) -> tuple[int, int]:

@@ -18,7 +18,7 @@ from .blocks import Block
 from .codec import Activation, Retention
 from .operation import FINAL, Operation
 from .retention import forget_run
-from .state import ActivationRecord, ElectionRecord, OutboxState
+from .state import ActivationRecord, ElectionRecord, OutboxState, Purge
 from .state_digest import operation_terms, other_terms, sum_of
 
 FORMAT_VERSION = 5
@@ -65,6 +65,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     """The state that was added at feature level 3. It is stored as a map, so the field names are part of the format."""
 
     fenced_terms: list[tuple[str, int]] = []
+    purge: Purge | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -115,7 +116,12 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
     head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
     chunks = [_ARCHIVE + _ENCODER.encode(head)]
     if state.level >= 3:
-        chunks.append(_ADDITIONS + _ENCODER.encode(Additions(sorted(state.fenced_terms.items()))))
+        chunks.append(
+            _ADDITIONS
+            + _ENCODER.encode(
+                Additions(sorted(state.fenced_terms.items()), purge=state.purge if state.purge.index else None)
+            )
+        )
     return chain(chunks, (_BLOCK + each.read(0, each.name.size) for each in loose))
 
 
@@ -229,6 +235,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     except (msgspec.DecodeError, UnicodeError) as error:
         raise _corrupt(f"the state of feature level 3 cannot be decoded: {error}") from error
     state.level, state.fenced_terms = 3, dict(additions.fenced_terms)
+    state.purge = additions.purge or Purge()
 
 
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:

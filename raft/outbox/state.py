@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from .archive import Archive
 from .capture import Captures
 from .codec import Activation, Election, Retention
@@ -28,6 +30,18 @@ class ActivationRecord(NamedTuple):
     returned: int
     """Inherited operations that became dispatchable again."""
     in_doubt: int
+
+
+class Purge(Struct, frozen=True):
+    """The last time that forgotten commands were cut out of the archive. Stored as a map, by these names."""
+
+    index: int = 0
+    """Snapshots from this index on hold none of them."""
+    time_ns: int = 0
+    forgotten: int = 0
+    """How many commands had been forgotten by then."""
+    log_index: int = 0
+    """They all finished at or before this index."""
 
 
 class OutboxState:
@@ -57,6 +71,7 @@ class OutboxState:
         """How many operations were forgotten."""
         self.forgotten_ids_ns = 0
         """The latest timestamp in a forgotten id. An unknown id that is no newer may have been forgotten."""
+        self.purge = Purge()
         self.counts: dict[str, dict[OperationState, int]] = {}
         """By resource: how many operations are in each state."""
         self.tokens: dict[str, Activation] = {}

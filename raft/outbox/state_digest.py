@@ -138,5 +138,7 @@ def digest_of(state: OutboxState) -> bytes:
         summary += _encode((state.inputs, state.unsealed, counts))
     if state.fenced_terms:
         summary += _encode(sorted(state.fenced_terms.items()))
+    if state.purge.index:
+        summary += _encode(state.purge)
     version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION
     return bytes((version,)) + hashlib.blake2b(summary, digest_size=DIGEST_BYTES).digest()

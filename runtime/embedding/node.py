@@ -277,7 +277,7 @@ class Node(Generic[C, R]):
     async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
         """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state may take any time."""
         await self.read(lambda: None)  # Waits through an election.
-        return await save_from_node(self._alive.connection.call, path, overwrite)
+        return await save_from_node(self._alive.connection.ask, path, overwrite)
 
     # -- observation --------------------------------------------------------------------------------
 

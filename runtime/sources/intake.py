@@ -48,6 +48,8 @@ class Intake:
         for number, (row, submission) in enumerate(batch):
             if blocked and (row.resource, row.lane) in blocked:
                 continue
+            if self._service.is_archived(row.operation_id):
+                await asyncio.sleep(0)  # At most one disk read for each iteration of the node's loop.
             # Refusals are predicted: once the log refuses a command, the rest of its lane has been committed.
             error = submission if isinstance(submission, FencepostError) else None
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
@@ -59,6 +61,8 @@ class Intake:
                 outcome.refused.append((row, _stored(error.code, error.message)))
                 if row.lane:
                     blocked.add((row.resource, row.lane))
+        if not self._leading():
+            return None
         if requests:
             connection = _Answers(len(requests))
             self._service.submit(connection, requests)

@@ -374,8 +374,8 @@ FAULTS = (
     ),
     Fault(
         "new snapshots take the one that is being sent away (S15)",
-        snapshot.want_snapshot,
-        "and not _is_sending_an_older(state)",
+        snapshot.ask_for_snapshot,
+        "and not is_sending_an_older(state)",
         "",
         test_install_snapshot.test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent,
     ),

@@ -115,6 +115,32 @@ def test_random_logs_give_the_same_answers_and_state():
     assert any(each.archive.first for each in machines)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_purges_keep_replicas_equal_and_lose_no_remembered_command(seed):
+    walk, chance = BusyWalk(seed), random.Random(seed)
+    steady, restarting, purges = OutboxMachine(), OutboxMachine(), set()
+    for machine in (steady, restarting):
+        machine.level_raised(3, 0)
+    for _ in range(40):
+        walk.entries.clear()
+        for _ in range(chance.randint(1, 40)):
+            walk.step(checked=False)
+        for entry in walk.entries:
+            due = 0 < steady.next_forgetting_ns() <= entry.time_ns
+            before, forgotten = {each.index: repr(each) for each in (steady.archive if due else ())}, steady.forgotten
+            steady.apply(entry)
+            if steady.purge.index == entry.index:
+                purges.add(entry.index)
+                assert steady.archive.skipped == 0
+                left = [repr(each) for each in steady.archive if each.index in before]
+                assert left == list(before.values())[steady.forgotten - forgotten :]
+        restarting.apply_batch(walk.entries)
+        restarting = restored(restarting.snapshot())
+        check(restarting)
+        assert (restarting.state_digest(), restarting.state_hash()) == (steady.state_digest(), steady.state_hash())
+    assert purges
+
+
 @pytest.mark.endure
 def test_many_random_logs():
     for seed in range(4, 40):
@@ -255,7 +281,7 @@ def test_forgetting_is_paced_and_leaves_nothing():
         (blocks.encode_block, "groupby(operations, _shared)", "((_shared(each), [each]) for each in operations[::-1])"),
         (archive.Archive.register, "self._lows[-1].indexes[0] > block.indexes[0]", "False"),
         (archive.Archive.register, "*self._highest.values(), ", ""),
-        (archive.Archive.get, "operation_id > self", "operation_id >= self"),
+        (archive.Archive.may_hold, "operation_id > self", "operation_id >= self"),
         (archive.Archive.forget_oldest, "[size:]", "[:0]; buckets[:] = [b''] * len(buckets)"),
         (retention.forget_run, "latest_believed_ns(ids, run.submitted_ns)", "0"),
         (snapshot._load_archive, "head.unsealed", "0"),

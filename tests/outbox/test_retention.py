@@ -10,7 +10,7 @@ from fencepost.raft.outbox.codec import Command, Redrive, Retention, Tick
 from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import Expired, OutboxMachine, SubmitResult
 from fencepost.raft.outbox.operation_id import FUTURE_NS_MAX, time_in_id_ns
-from fencepost.raft.outbox.retention import COUNT_AGE_NS, FORGOTTEN_AT_ONCE
+from fencepost.raft.outbox.retention import COUNT_AGE_NS, FORGOTTEN_AT_ONCE, is_expired
 from fencepost.raft.outbox.transitions import Verdict
 
 from .script import RESOURCE, SECOND_NS, Script
@@ -55,6 +55,16 @@ def test_what_has_ended_is_forgotten_when_its_window_has_passed_and_not_before(s
     assert "a" not in script.machine.operations
     assert script.machine.forgotten == 1
     assert script.machine.next_forgetting_ns() == 0
+
+
+@pytest.mark.parametrize(("level", "refused"), [(2, True), (3, False)])
+def test_a_hash_without_the_uuid_variant_is_not_taken_for_expired(script: Script, level: int, refused: bool) -> None:
+    script.machine.level_raised(level, 0)
+    done(script, forgotten := id_made_at(script.time_ns))
+    script.time_ns += 2 * HOUR_NS
+    script.write(Tick())
+    assert is_expired(script.machine, forgotten)
+    assert is_expired(script.machine, "00000000-1234-7abc-3def-0123456789ab") is refused
 
 
 def test_what_has_not_ended_and_dead_letters_are_never_forgotten(script: Script) -> None:

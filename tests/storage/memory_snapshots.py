@@ -30,6 +30,11 @@ class MemorySnapshotStore:
         self._publish(made, contents)
         return made
 
+    def delete_before(self, index: int) -> bool:
+        newest = self.newest()
+        self.published = {at: data for at, data in self.published.items() if at.last_index >= index or at == newest}
+        return True
+
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
         contents = self._find(snapshot)
         if offset == 0:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from ...raft.api.log import BeginSnapshot, Capture, EndSnapshot, NextPart
 from ...raft.api.method import Request, to_wire
@@ -33,8 +32,11 @@ PAUSE_S = 1.0
 END_TIMEOUT_S = 2.0
 """How long to wait for the node to end the session. It also expires by itself."""
 
-Ask = Callable[[str, dict[str, Any]], Awaitable[Any]]
-"""Calls a method on the one node that the backup is taken from."""
+
+class Ask(Protocol):
+    """Sends a request to the one node that the backup is taken from."""
+
+    async def __call__(self, request: Request[_R], /) -> _R: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,13 +77,15 @@ async def save_from_cluster(
     """
     patient: Engine | None = None
 
-    async def ask(method: str, parameters: dict[str, Any]) -> Any:
+    async def ask(request: Request[_R]) -> _R:
         nonlocal endpoint, patient
         endpoint = endpoint or await _leader_address(engine, timeout_s)
         if patient is None:
             options = engine.options
             patient = Engine([endpoint], options._replace(sweep_s=max(options.sweep_s, min(timeout_s, 60.0))))
-        return await Call(patient, method, parameters, timeout_s).to_one(endpoint)
+        return request.parse_reply(
+            await Call(patient, request.method.name, to_wire(request), timeout_s).to_one(endpoint)
+        )
 
     try:
         return await save_from_node(ask, target, overwrite)
@@ -129,7 +133,7 @@ async def save_from_node(ask: Ask, target: Target, overwrite: bool) -> Backup:
         if session:
             with suppress(FencepostError, TimeoutError):
                 async with asyncio.timeout(END_TIMEOUT_S):
-                    await _typed(ask, EndSnapshot(session))
+                    await ask(EndSnapshot(session))
 
 
 def _snapshot_of(begun: Capture) -> Snapshot:
@@ -137,14 +141,10 @@ def _snapshot_of(begun: Capture) -> Snapshot:
     return Snapshot(begun.last_index, begun.last_term, begun.last_time_ns, configuration, begun.configuration_index)
 
 
-async def _typed(ask: Ask, request: Request[_R]) -> _R:
-    return request.parse_reply(await ask(request.method.name, to_wire(request)))
-
-
 async def _retried(ask: Ask, request: Request[_R], retry_on: type[FencepostError]) -> _R:
     for _ in range(TRIES - 1):
         try:
-            return await _typed(ask, request)
+            return await ask(request)
         except retry_on as error:
             await asyncio.sleep(PAUSE_S if isinstance(error, Busy) else 0)
-    return await _typed(ask, request)
+    return await ask(request)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -172,15 +172,18 @@ class Authorized:
 
     def _submission_check(self) -> Callable[[Command], None]:
         """A repeated id returns a result only for the same command, and so for a resource that is permitted here."""
-        audited = self._gate.audit.submissions(self._caller) if self._leads() else None
+        audited: defaultdict[str, list[str]] | None = None
         allowed: set[str] = set()
 
         def authorize(command: Command) -> None:
+            nonlocal audited
             resource = command.resource
             if resource not in allowed:
                 if not self._principal.may(SUBMIT, resource):
                     raise self._denied("submit", f"{SUBMIT}:{resource}")
                 allowed.add(resource)
+                # Not earlier: the frame may have waited while the audit lines were written.
+                audited = self._gate.audit.submissions(self._caller) if self._leads() else None
             if audited is not None:
                 audited[resource].append(command.operation_id)
 

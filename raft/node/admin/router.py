@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from msgspec.structs import replace
 
-from ...api.method import Query, Request, to_wire
-from ...core.errors import NotFound
+from ...api.method import Consistency, Query, Reply, Request, to_wire
+from ...core.errors import Busy, NotFound
 from ...ports import Connection
+from ..budget import WorkQueue
 from ..reads import LocalReads
 from .calls import request_failure
 
@@ -19,9 +20,10 @@ from .calls import request_failure
 class CallRouter:
     """Replies once to each call, and labels query results with their consistency and age."""
 
-    def __init__(self, reads: LocalReads, owners: Iterable[Any]) -> None:
+    def __init__(self, reads: LocalReads, owners: Iterable[Any], queries: WorkQueue) -> None:
         """The handlers are the methods of ``owners`` that are marked with ``serves``."""
         self._reads = reads
+        self._queries = queries
         self.handlers: dict[str, tuple[type[Request[Any]], Callable[..., Any]]] = {
             request.method.name: (request, getattr(owner, name))
             for owner in owners
@@ -58,13 +60,22 @@ class CallRouter:
         try:
             if isinstance(request, Query) and (consistency := request.consistency or method.consistency):
                 request.consistency = consistency
-                self._reads.read(
-                    lambda: replace(handler(request), read=self._reads.label(consistency)), reply, consistency
-                )
+                self._query(lambda: replace(handler(request), read=self._reads.label(consistency)), reply, consistency)
             else:
                 handler(request, reply)
         except Exception as error:
             reply(None, error)
+
+    def _query(self, query: Callable[[], Any], reply: Reply[Any], consistency: Consistency) -> None:
+        """One quorum round can confirm thousands of queries. Those that wait for their turn only see a newer state."""
+
+        def confirmed(_: None, error: BaseException | None) -> None:
+            if error is not None:
+                reply(None, error)
+            elif not self._queries.offer(partial(self._reads.read, query, reply, Consistency.STALE)):
+                reply(None, Busy("too many queries wait for this node", next_step="retry"))
+
+        self._reads.read(lambda: None, confirmed, consistency)
 
 
 @cache

@@ -10,11 +10,12 @@ from collections.abc import Callable
 
 from ...core.entry import Entry, Snapshot
 from ...core.events import SnapshotNotTaken
+from ..budget import Budget
 from ..handle import LoopHandle
 from ..log_reader import LogReader
 
 PIECE_ENTRIES = 1000
-"""Entries applied per turn of the loop."""
+"""Entries that are applied together, unless the budget runs out first."""
 
 CHUNK_ENTRIES = 16_384
 """The limits of one disk read, with ``CHUNK_BYTES``."""
@@ -29,10 +30,11 @@ class ApplyBacklog:
         loop: LoopHandle,
         reader: Callable[[], LogReader],
         *,
-        applied: Callable[[list[Entry]], None],
+        applied: Callable[[list[Entry], Budget], None],
         take: Callable[[Snapshot], None],
     ) -> None:
-        """``applied(entries)`` applies them and notifies observers. ``take(label)`` captures the current state."""
+        """``applied(entries, budget)`` applies the first of them, at least one, and notifies observers.
+        ``take(label)`` captures the current state."""
         self._reader = reader
         self._raft = loop.raft
         self._applier = loop.applier
@@ -47,6 +49,7 @@ class ApplyBacklog:
         self._reading_from = 0
         """The first index of the read in progress, or 0."""
         self._scheduled = False
+        self._budget = Budget(loop, self._continue)
 
     def up_to(self, index: int) -> None:
         """Apply the entries up to ``index``, which are committed and durable, now or in later turns."""
@@ -74,18 +77,24 @@ class ApplyBacklog:
 
     def _advance(self) -> None:
         first, last = self._applier.last_applied + 1, self._limit()
-        if first > last:
+        if first > last or self._budget.spent:
             return
         entries = self._next(first, min(last, first + PIECE_ENTRIES - 1))
         if not entries:
             return  # They are being read.
         if entries[0].index != first or entries[-1].index > last:
             raise AssertionError(f"asked to apply {first} to {last}, and got {entries[0].index} to {entries[-1].index}")
-        self._applied(entries)
+        with self._budget:
+            self._applied(entries, self._budget)
+        del self._ready[: self._applier.last_applied + 1 - first]
         self._take_due()
-        if self._applier.last_applied < self._limit() and not self._loop.stopped:
+        if self._applier.last_applied < self._limit() and not self._loop.stopped and not self._budget.spent:
             self._scheduled = True
             self._loop.soon(self._advance_later)
+
+    def _continue(self) -> None:
+        if not self._scheduled and self._applier.last_applied < self._limit():
+            self._advance_later()
 
     def _advance_later(self) -> None:
         self._scheduled = False
@@ -112,10 +121,8 @@ class ApplyBacklog:
                 return log.slice(first, last)
             self._read(first)
             return []
-        count = last - first + 1
         self._read(self._ready[-1].index + 1)
-        entries, self._ready = self._ready[:count], self._ready[count:]
-        return entries
+        return self._ready[: last - first + 1]
 
     def _read(self, first: int) -> None:
         """Prefetch entries from ``first`` on, if they are only on disk."""

@@ -1,0 +1,86 @@
+"""Limits how long one kind of work can keep the node's loop before timers and sockets get their turn.
+
+The cost of work cannot be told from its count. One repeated id may need two disk reads, one entry may make the outbox
+forget a thousand commands, and an application's state machine may do anything. So budgets are in elapsed time. In the
+simulation no time passes within a turn, and they never run out.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+
+from .handle import LoopHandle
+
+BUDGET_NS = 10_000_000
+"""A node has four budgets: for applying, submissions and proposals, repeats of archived commands, and queries."""
+WAITING_BYTES_MAX = 128 << 20
+"""The memory that the jobs in one queue may hold."""
+REQUEST_BYTES = 256
+"""Roughly the memory of a waiting request without its payload."""
+
+
+class Budget:
+    """Adds up the time spent in ``with budget:``. Once it is spent, it is renewed in the next iteration of the loop.
+
+    It is not reset in every iteration, because that would cost a callback each time. A lightly loaded node therefore
+    also runs out now and then, and delays some work by one iteration.
+    """
+
+    def __init__(self, loop: LoopHandle, renewed: Callable[[], None]) -> None:
+        self.spent = False
+        self._loop = loop
+        self._renewed = renewed
+        self._left_ns = BUDGET_NS
+        self._ends_at = 0
+
+    def __enter__(self) -> None:
+        self._ends_at = self._loop.now() + self._left_ns
+
+    def __exit__(self, *_: object) -> None:
+        self._left_ns = self._ends_at - self._loop.now()
+        if self._left_ns <= 0 and not self.spent:
+            self.spent = True
+            self._loop.soon(self._renew)
+
+    def has_time(self) -> bool:
+        """For long work to ask between its steps, inside the ``with`` block."""
+        return self._loop.now() < self._ends_at
+
+    def _renew(self) -> None:
+        self.spent, self._left_ns = False, BUDGET_NS
+        self._renewed()
+
+
+class WorkQueue:
+    """Runs jobs in order: at once while its budget lasts, and otherwise in later iterations of the loop."""
+
+    def __init__(self, loop: LoopHandle) -> None:
+        self._budget = Budget(loop, self._resume)
+        self._jobs: deque[tuple[Callable[[], None], int]] = deque()
+        self._waiting_bytes = 0
+        self._running = False
+
+    def offer(self, job: Callable[[], None], payloads: Iterable[bytes] = ()) -> bool:
+        """Run or queue the job, which holds ``payloads`` while it waits. False if too much is waiting already."""
+        if not self._budget.spent and not self._running:
+            self._jobs.append((job, 0))
+            self._resume()
+        elif self._waiting_bytes < WAITING_BYTES_MAX:
+            size = sum([REQUEST_BYTES + len(each) for each in payloads], REQUEST_BYTES)
+            self._jobs.append((job, size))
+            self._waiting_bytes += size
+        else:
+            return False
+        return True
+
+    def _resume(self) -> None:
+        self._running = True
+        try:
+            while self._jobs and not self._budget.spent:
+                job, size = self._jobs.popleft()
+                self._waiting_bytes -= size
+                with self._budget:
+                    job()
+        finally:
+            self._running = False
