@@ -1,8 +1,8 @@
 """The source of every logger in the package.
 
-Events go to the standard library's ``logging``, so the host program decides what is shown and where. structlog
-provides the interface only: its global configuration belongs to the host, and by default prints to stdout with
-local variables. A process that is ours (a node, the proxy, a simulation) takes the events with :func:`redirect`.
+Each event goes to one place. A process that is ours (a node, the proxy, a simulation) takes it with :func:`redirect`.
+Otherwise the host program decides: see :func:`_host_uses_structlog`. An unconfigured structlog is never used, because
+it prints to stdout, with local variables.
 """
 
 from __future__ import annotations
@@ -46,11 +46,29 @@ def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
         try:
             if sink is not None:
                 sink(level, fields)
+            elif _host_uses_structlog(logger):
+                _to_structlog(logger, level, fields)
             elif logger.isEnabledFor(LEVELS[level]):
                 _to_logging(logger, level, fields)
         except Exception:  # A broken handler or an unprintable field must not fail the code that logs.
             pass
     raise structlog.DropEvent
+
+
+def _host_uses_structlog(logger: logging.Logger) -> bool:
+    """True if the host has configured structlog, unless it has also given our ``logging`` loggers a handler."""
+    if not structlog.is_configured():
+        return False
+    while logger.parent is not None:
+        if any(type(handler) is not logging.NullHandler for handler in logger.handlers):
+            return False
+        logger = logger.parent
+    return True
+
+
+def _to_structlog(logger: logging.Logger, level: str, fields: EventDict) -> None:
+    fields = structlog.processors.format_exc_info(logger, level, fields)  # As a string, for the reason below.
+    getattr(structlog.get_logger(logger.name), level)(fields.pop("event", None), **fields)
 
 
 def _to_logging(logger: logging.Logger, level: str, fields: EventDict) -> None:

@@ -9,7 +9,6 @@ import subprocess
 import sys
 
 import pytest
-import structlog
 
 from fencepost.runtime.stderr import BackgroundWriter
 
@@ -98,12 +97,34 @@ def test_a_traceback_goes_to_stderr_without_locals(setup):
 
 
 def test_the_host_gets_records_with_fields_and_without_frames(caplog):
-    structlog.configure(processors=[], wrapper_class=structlog.make_filtering_bound_logger(50))
     exec(RAISING, {})
     [record] = caplog.records
     assert (record.name, record.levelname, record.exc_info) == ("fencepost.test", "ERROR", None)
     assert record.fencepost["id"] == "a"
     assert record.getMessage().startswith("failed id='a'\nTraceback")
+
+
+STRUCTLOG = "import logging, structlog, sys\n"
+JSON = "processors=[structlog.processors.JSONRenderer()]"
+BASIC = "logging.basicConfig(stream=sys.stdout, format='logging %(message)s')\n"
+OWN_HANDLER = "logging.getLogger('fencepost').addHandler(logging.StreamHandler(sys.stdout))\n"
+
+
+@pytest.mark.parametrize(
+    ("setup", "start"),
+    [
+        (f"structlog.configure({JSON})\n", "{"),
+        (f"structlog.configure({JSON})\n{BASIC}", "{"),
+        (f"structlog.configure({JSON}, logger_factory=structlog.stdlib.LoggerFactory())\n{BASIC}", "logging {"),
+        (f"structlog.configure({JSON})\n{OWN_HANDLER}", "failed id='a'"),
+    ],
+    ids=["structlog", "beside logging", "through logging", "handler for fencepost"],
+)
+def test_a_host_that_configured_structlog_gets_each_event_once(setup, start):
+    ran = run(STRUCTLOG + setup + RAISING)
+    assert ran.stdout.startswith(start)
+    assert ran.stdout.count("failed") == ran.stdout.count("RuntimeError: hung up") == 1
+    assert ran.stderr == ""
 
 
 def test_library_records_warnings_and_the_final_error_are_written_before_exit():
