@@ -52,7 +52,7 @@ class ApplicationState:
         """None for a plain log."""
 
     def apply(self, entry: Entry) -> bytes:
-        if decode_envelope(entry.data, entry.index) is not None:
+        if decode_envelope(entry.data) is not None:
             raise UnknownEntry(
                 f"entry {entry.index} is for the application's own state machine, which only the application can "
                 "run; nothing was written",

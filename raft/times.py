@@ -20,11 +20,14 @@ _MICROSECOND = timedelta(microseconds=1)
 
 def seconds(duration: Duration) -> float:
     """Raises :class:`ConfigurationError` for anything but a number or a ``timedelta``."""
-    if isinstance(duration, timedelta):
-        duration = duration.total_seconds()
-    if not isinstance(duration, int | float) or (isinstance(duration, float) and math.isnan(duration)):
+    try:
+        value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+        limited = min(max(value, -FOREVER_NS / SECOND), FOREVER_NS / SECOND)
+    except TypeError:
+        limited = math.nan
+    if math.isnan(limited):
         raise ConfigurationError(f"{duration!r} is not a duration", next_step="give seconds or a timedelta")
-    return max(-FOREVER_NS / SECOND, min(duration, FOREVER_NS / SECOND))
+    return limited
 
 
 def duration_ns(duration: Duration) -> int:

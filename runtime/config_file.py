@@ -18,6 +18,7 @@ from ..raft.outbox.operation_id import FUTURE_NS_MAX
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import (
     Document,
+    Problem,
     did_you_mean,
     format_duration,
     parse_address,
@@ -55,6 +56,14 @@ def load(
     if configuration is None:
         raise invalid(path, [str(problem) for problem in document.problems])
     return configuration
+
+
+def problems_of(tables: dict[str, Any]) -> list[Problem]:
+    """The problems that a file with these tables would have."""
+    document = Document("", "", Path())
+    document.root = tables
+    _read(document, {section: {} for section in SECTIONS}, Path())
+    return document.problems
 
 
 def invalid(path: Path, problems: list[str]) -> ConfigurationError:
@@ -115,6 +124,7 @@ def _read(
             ["outbox", "retention"],
             f"{format_duration(outbox.retention_ns)} is less than 10m: forgetting an id from a fast clock that soon "
             "would cause new ids from other clients to be refused",
+            fatal=False,
         )
     if sections["tls"] is not None and (problem := sections["tls"].problem()):
         document.problem(["tls"], problem)
@@ -147,7 +157,7 @@ def _read_peers(document: Document, node: NodeSection | None) -> dict[str, str]:
             document.problem(path, "this is the node itself; [peers] are the others")
             continue
         if address in used:
-            document.problem(path, f"the same address as {used[address]}, {address}")
+            document.problem(path, f"the same address as {used[address]}, {address}", fatal=False)
         used.setdefault(address, ".".join(path))
         peers[name] = address
     return peers
@@ -163,9 +173,11 @@ def _check_timing(document: Document, raft: RaftConfiguration) -> None:
             f"(raft.heartbeat)",
         )
     if raft.heartbeat_ns < SECOND // 200:
-        document.problem(["raft", "heartbeat"], f"{heartbeat} is less than 5ms, which one slow disk write exceeds")
+        document.problem(
+            ["raft", "heartbeat"], f"{heartbeat} is less than 5ms, which one slow disk write exceeds", fatal=False
+        )
     if raft.election_timeout_ns > 300 * SECOND:
-        document.problem(path, f"{election} is more than 5m: a crash would leave no leader for that long")
+        document.problem(path, f"{election} is more than 5m: a crash would leave no leader for that long", fatal=False)
 
 
 def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> ResourceSettings | None:

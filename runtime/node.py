@@ -11,11 +11,11 @@ from typing import Any
 
 from ..raft.core.options import SECOND, Options
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
+from ..raft.effects.runtime import LocalRuntime
 from ..raft.logs import get_logger
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
-from ..raft.node.runner import ThreadRunner
 from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
 from ..raft.principal import Certificate
@@ -57,7 +57,7 @@ class ComposedNode(AssembledNode):
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
         parts = parts or Parts()
-        self._platform = parts.platform
+        platform = self._platform = parts.platform
         event_loop = asyncio.get_running_loop()
         sources = {name: Source(each.kind, each.connector(os.environ)) for name, each in configuration.sources.items()}
         directory = DataDirectory.open(
@@ -66,15 +66,20 @@ class ComposedNode(AssembledNode):
             node_id=configuration.node.id,
             voters=configuration.voters,
             incarnation=configuration.cluster.incarnation,
+            disk=platform.disk,
+            entropy=platform.entropy,
         )
         ports = Ports(
             directory=directory,
             event_loop=event_loop,
-            clock=SystemClock(),
-            randomness=SystemRandomness(),
+            clock=platform.clock or SystemClock(),
+            randomness=platform.randomness or SystemRandomness(),
             transport=self._make_transport,
-            runner=lambda name: ThreadRunner(event_loop, f"fencepost-{name}"),
-            runtime=lambda: parts.runtime(event_loop, self._close_resources),
+            runner=lambda name: platform.runner(event_loop, f"fencepost-{name}"),
+            log_writer=platform.log_writer,
+            runtime=lambda: (
+                parts.runtime(event_loop, self._close_resources) if platform.threads else LocalRuntime(event_loop)
+            ),
             resources=lambda: {**make_resources(configuration, os.environ), **parts.resources},
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
@@ -114,6 +119,7 @@ class ComposedNode(AssembledNode):
             known_instances=self.directory.known_instances(),
             remember_instance=self.directory.remember_instance,
             clock=self.clock,
+            randomness=self._platform.randomness,
             resolver=self._platform.resolver,
             on_failure=loop.fail,
             tls=self.tls,
@@ -127,6 +133,8 @@ class ComposedNode(AssembledNode):
             [node.client],
             cluster_id=self.configuration.cluster.id,
             credentials=credentials,
+            clock=self._platform.clock,
+            randomness=self._platform.randomness,
             resolver=self._platform.resolver,
         )
 
@@ -171,7 +179,7 @@ class ComposedNode(AssembledNode):
             await _bounded(close.__qualname__, close())
         await self._close_resources()
         # On a thread of its own: a disk that hangs must not keep the process from ending.
-        await _bounded("log", asyncio.to_thread(self.log_store.close))
+        await _bounded("log", asyncio.to_thread(self.writer.close))
         self.directory.close()
 
     async def _close_resources(self) -> None:

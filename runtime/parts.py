@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from ..raft.effects.policy import ActivationPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
-from ..raft.ports import Machine, Resource
+from ..raft.node.runner import BlockingRunner, ThreadRunner
+from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource
+from ..storage.disk import Disk
+from ..storage.log_store import FileLogStore
 from ..transport.address import Resolver
 
 Last = Callable[[], Coroutine[Any, Any, None]]
@@ -25,6 +29,14 @@ class Platform:
     """What a node takes from the operating system. A test cluster replaces it; None stands for the real thing."""
 
     resolver: Resolver | None = None
+    clock: Clock | None = None
+    randomness: Randomness | None = None
+    entropy: Callable[[int], bytes] = os.urandom
+    disk: Disk | None = None
+    runner: Callable[[asyncio.AbstractEventLoop, str], BlockingRunner] = ThreadRunner
+    log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
+    threads: bool = True
+    """Without threads, effects run on the node's loop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,7 +21,7 @@ from .address import Resolver, ThreadResolver, dialable, parse_address
 from .backoff import SystemRandomness
 from .codec import Hello, Welcome, encode_message
 from .connection import FramedConnection
-from .handshake import AlreadyRunning, LocalNode
+from .handshake import AlreadyRunning, LocalNode, NotAMember
 from .peer_link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .peer_port import PeerConnection
 from .server import Port
@@ -76,6 +76,8 @@ class PeerTransport:
         self._resolver = resolver if resolver is not None else ThreadResolver()
         self._limits = limits = limits if limits is not None else PeerLimits()
         self._on_failure = on_failure
+        self.on_removed: Callable[[], None] = lambda: None
+        """Called when a peer refuses this node because it was removed from the cluster."""
         self._port: Port = Port(
             listen,
             "peer",
@@ -296,6 +298,8 @@ class PeerTransport:
         if isinstance(error, AcknowledgedLost | AlreadyRunning | LevelUnsupported) and self._on_failure is not None:
             # This node is too old, or has lost state that others rely on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
+        elif isinstance(error, NotAMember):
+            self.on_removed()
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
         """Disconnect a peer and refuse its next handshake, only, with ``error``, which makes it stop."""

@@ -12,9 +12,11 @@ import re
 import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, TypeVar
 
+from ...raft.times import FOREVER_NS
 from ...raft.values import decode_text
 
 T = TypeVar("T")
@@ -76,7 +78,7 @@ def _with_unit(value: Any, units: Mapping[str, int], what: str, examples: str) -
     number, unit = found.groups()
     if unit not in units:
         raise ValueError(f"unknown unit {unit!r}; the units are {', '.join(units)}")
-    return round(float(number) * units[unit]) if "." in number else int(number) * units[unit]
+    return round(Decimal(number) * units[unit]) if "." in number else int(number) * units[unit]
 
 
 def format_duration(ns: int) -> str:
@@ -137,11 +139,19 @@ def _parse_sql(value: Any, folder: Path) -> str:
     return read_file_text(folder / text[1:]) if text.startswith("@") else text
 
 
-def _duration_value(value: Any, _folder: Path) -> int:
-    found = parse_duration(value)
+def _pause_value(value: Any, _folder: Path) -> int:
+    return min(parse_duration(value), FOREVER_NS)
+
+
+def _duration_value(value: Any, folder: Path) -> int:
+    found = _pause_value(value, folder)
     if found == 0:
         raise ValueError("must be longer than 0")
     return found
+
+
+class _Unusual(ValueError):
+    """A well-formed amount outside the supported range."""
 
 
 def count(low: int, high: int) -> Kind:
@@ -151,7 +161,7 @@ def count(low: int, high: int) -> Kind:
         if isinstance(value, bool) or not isinstance(value, int):
             raise ValueError(f"{show(value)} is not a whole number")
         if not low <= value <= high:
-            raise ValueError(f"{value} is not from {low} to {high}")
+            raise (_Unusual if value > high else ValueError)(f"{value} is not from {low} to {high}")
         return value
 
     return Kind("whole number", parse, text=False)
@@ -163,7 +173,7 @@ def size(low: int, high: int) -> Kind:
     def parse(value: Any, _folder: Path) -> int:
         found = parse_size(value)
         if not low <= found <= high:
-            raise ValueError(f"{show(value)} is not from {format_size(low)} to {format_size(high)}")
+            raise _Unusual(f"{show(value)} is not from {format_size(low)} to {format_size(high)}")
         return found
 
     return Kind("size", parse)
@@ -182,7 +192,7 @@ TEXT = Kind("text", lambda value, _folder: _parse_text(value))
 NAME = Kind("name", lambda value, _folder: parse_name(value))
 ADDRESS = Kind("host:port", lambda value, _folder: parse_address(value))
 DURATION = Kind("duration", _duration_value)
-PAUSE = Kind("duration", lambda value, _folder: parse_duration(value))
+PAUSE = Kind("duration", _pause_value)
 BOOL = Kind("true or false", lambda value, _folder: _parse_bool(value), text=False)
 PATH = Kind("path", _parse_path)
 SQL = Kind("SQL text or @file", _parse_sql)
@@ -239,6 +249,8 @@ class Problem:
     """File and line, or the name of the flag or environment variable."""
     key: str
     text: str
+    fatal: bool = True
+    """False if a node could run with the value. A file is refused either way; ``NodeSettings`` only warns."""
 
     def __str__(self) -> str:
         return f"{self.where}: {self.key}: {self.text}" if self.key else f"{self.where}: {self.text}"
@@ -265,8 +277,8 @@ class Document:
                 return f"{self.name}:{line}"
         return self.name
 
-    def problem(self, path: Sequence[str], text: str, where: str = "") -> None:
-        self.problems.append(Problem(where or self.where(path), ".".join(path), text))
+    def problem(self, path: Sequence[str], text: str, where: str = "", *, fatal: bool = True) -> None:
+        self.problems.append(Problem(where or self.where(path), ".".join(path), text, fatal))
 
     def table(self, parent: Mapping[str, Any], path: Sequence[str]) -> dict[str, Any]:
         """The table at ``path``, whose last part is a key of ``parent``; empty when missing."""
@@ -326,7 +338,7 @@ class Document:
             try:
                 values[field] = described.kind.parse(value, folder)
             except ValueError as error:
-                self.problem([*path, key], str(error), where)
+                self.problem([*path, key], str(error), where, fatal=not isinstance(error, _Unusual))
         return section(**values) if len(self.problems) == before or _complete(section, values) else None
 
 

@@ -39,11 +39,14 @@ class LocalConnection:
             self._flush_soon()
         return future
 
-    async def ask(self, request: Request[R]) -> R:
+    def call(self, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         request_id, future = self._begin()
         if self._ended is None:
-            self._service.call(self, request_id, request.method.name, to_wire(request))
-        return request.parse_reply(await future)
+            self._service.call(self, request_id, method, parameters)
+        return future
+
+    async def ask(self, request: Request[R]) -> R:
+        return request.parse_reply(await self.call(request.method.name, to_wire(request)))
 
     def _flush_soon(self) -> None:
         """Requests made in one turn of the loop form one batch."""

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.options import SECOND
 from ...raft.effects.policy import ActivationPolicy, RetryPolicy
 from ...raft.ports import Guarantee, Resource
-from ...resources.python.adapter import PythonEffect
+from ...raft.times import Duration, duration_ns
+from ...resources.python.adapter import HORIZON_NS, PythonEffect
 from .effects import Effect
 
 HANDLER_TIMEOUT_S = 30.0
@@ -34,14 +35,14 @@ class Retry:
 
     max_attempts: int = _DEFAULT_ATTEMPTS
     """Failed attempts before a command is dead. The default is 10, or more until the resource's horizon passes."""
-    backoff_s: float = 0.1
-    backoff_max_s: float = 30.0
+    backoff_s: Duration = 0.1
+    backoff_max_s: Duration = 30.0
 
     def policy(self) -> RetryPolicy:
         return RetryPolicy(
             max_attempts=None if isinstance(self.max_attempts, _Default) else self.max_attempts,
-            backoff_ns=int(self.backoff_s * SECOND),
-            backoff_max_ns=int(self.backoff_max_s * SECOND),
+            backoff_ns=max(duration_ns(self.backoff_s), 0),
+            backoff_max_ns=max(duration_ns(self.backoff_max_s), 0),
         )
 
 
@@ -52,11 +53,12 @@ class Attached:
     make: ResourceFactory
     retry: Retry
     required: bool
-    activation_timeout_s: float
+    activation_timeout_s: Duration
     guarantee: Guarantee | None = None
+    horizon_ns: int = HORIZON_NS
 
     def activation_policy(self) -> ActivationPolicy:
-        return ActivationPolicy(self.required, int(self.activation_timeout_s * SECOND))
+        return ActivationPolicy(self.required, duration_ns(self.activation_timeout_s))
 
     def described(self, effects: Mapping[str, Effect[Any, Any]]) -> dict[str, Any]:
         """The definition that nodes compare."""
@@ -66,10 +68,24 @@ class Attached:
             "required": self.required,
             "max_attempts": int(self.retry.max_attempts),
             "effects": {name: effect.described() for name, effect in sorted(effects.items())},
+            # Left out by default, so that the definition equals that of versions without the argument.
+            **({} if self.horizon_ns == HORIZON_NS else {"horizon_ns": self.horizon_ns}),
         }
 
 
-def python_effect(effect: Effect[Any, Any]) -> PythonEffect:
-    return PythonEffect(
-        effect.handler(), int((HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s) * SECOND)
-    )
+def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:
+    timeout_ns = duration_ns(HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s)
+    query = "" if effect._query is None else runnable(effect._untyped(effect._query), threads=threads)
+    return PythonEffect(runnable(effect.handler(), threads=threads), timeout_ns, query)
+
+
+def runnable(function: Callable[..., Any], *, threads: bool) -> Callable[..., Any]:
+    """``function`` as a resource is to call it. Without ``threads``, a plain function runs on the event loop."""
+    if threads:
+        return function
+
+    async def on_the_loop(*arguments: Any) -> Any:
+        result = function(*arguments)
+        return await result if inspect.isawaitable(result) else result
+
+    return on_the_loop

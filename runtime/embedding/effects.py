@@ -32,6 +32,7 @@ class Effect(Generic[P, R]):
         function: Callable[[EffectContext, P], Any] | None = None,
         retry: RetryPolicy | None = None,
         timeout_s: float | None = None,
+        query: Callable[[EffectContext, P], Any] | None = None,
     ) -> None:
         """``function`` is None for a declared effect. Raises :class:`ConfigurationError` for non-JSON types."""
         self.name = name
@@ -41,6 +42,7 @@ class Effect(Generic[P, R]):
         self.retry = retry
         self.timeout_s = timeout_s
         self._function = function
+        self._query = query
         try:
             self._payloads = typed_decoder(payload)
             self._results = typed_decoder(result)
@@ -86,9 +88,11 @@ class Effect(Generic[P, R]):
 
     def handler(self) -> Handler:
         """Wrap the function for a ``python`` resource, converting its payload and result."""
-        function = self._function
-        if function is None:
+        if self._function is None:
             raise AssertionError(f"effect {self.name!r} has no function")
+        return self._untyped(self._function)
+
+    def _untyped(self, function: Callable[[EffectContext, P], Any]) -> Handler:
         if not inspect.iscoroutinefunction(function):
             return lambda context, raw: _plain(function(context, self._typed(raw)))
 
@@ -112,7 +116,8 @@ class Effect(Generic[P, R]):
 
     def described(self) -> dict[str, Any]:
         """The definition that nodes compare."""
-        return {"payload": _name_of(self.payload), "result": _name_of(self.result)}
+        described = {"payload": _name_of(self.payload), "result": _name_of(self.result)}
+        return described if self._query is None else {**described, "query": True}
 
 
 class Definer(Protocol[P]):

@@ -11,12 +11,13 @@ applies it. That includes an unknown version: a new one needs a new feature leve
 
 from __future__ import annotations
 
+import sys
 from enum import IntEnum
 from typing import NamedTuple
 
 import msgspec
 
-from ...raft.core.errors import TransportError
+from ...raft.core.errors import ConfigurationError, TransportError
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
@@ -26,7 +27,8 @@ _VERDICT_HEAD = bytes((FORMAT_VERSION,))
 class Retention(NamedTuple):
     """How long proposal ids are remembered. The oldest expire when any limit is exceeded.
 
-    The limits are stored with each proposal, so all nodes expire the same ids.
+    The limits are stored with each proposal, so all nodes expire the same ids. ``ProposalRetention`` is another name
+    for this class; the retention of outbox commands is in :class:`NodeSettings`.
     """
 
     ids: int = 100_000
@@ -35,6 +37,17 @@ class Retention(NamedTuple):
     """Maximum total size of their results."""
     seconds: int = 86_400
     """Maximum age, in cluster time."""
+
+
+ProposalRetention = Retention
+
+
+def checked_retention(given: Retention) -> Retention:
+    """The limits as the whole numbers that an entry can hold. Raises :class:`ConfigurationError`."""
+    limits = (given.ids, given.result_bytes, given.seconds)
+    if not all(limit >= 1 for limit in limits):
+        raise ConfigurationError(f"every Retention limit must be at least 1, not {limits}")
+    return Retention(*(int(min(limit, sys.maxsize)) for limit in limits))
 
 
 class Envelope(NamedTuple):

@@ -8,10 +8,12 @@ from typing import Any, Generic, TypeVar
 from ...raft.core.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
 from ...raft.outbox.codec import Command
 from ...raft.ports import Wait
+from ...raft.times import Duration
 from ...raft.values import equal_but_for_set_order, suggested
 from .effects import Effect
 from .loops import on_loop
 from .submitting import Submissions
+from .timeouts import either
 from .values import Committed
 
 R = TypeVar("R")
@@ -60,14 +62,15 @@ class Handle(Generic[R]):
             answer = await self._submitter.submit(self._command, Wait.COMMITTED, None)
         return Committed(answer.index, answer.term, answer.replayed)
 
-    async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109 - covers retries
+    async def result(self, timeout: Duration | None = None, *, timeout_s: Duration | None = None) -> R:  # noqa: ASYNC109
         """Wait until the command has been executed, and return its result. A repeated id returns the first result.
 
         Raises :class:`CommandFailed` (failed or dead), :class:`OutcomeUnknown` (in doubt, or unfinished after
-        ``timeout`` seconds), :class:`ResultLost`, or any error of :meth:`committed`.
+        ``timeout_s`` or ``timeout``, by default 30 seconds), :class:`ResultLost`, or any error of
+        :meth:`committed`.
         """
         await self.committed()
-        answer = await self._submitter.submit(self._command, Wait.DONE, timeout)
+        answer = await self._submitter.submit(self._command, Wait.DONE, either(timeout_s, timeout))
         if answer.code:
             raise CommandFailed(
                 f"operation {self.operation_id} is {answer.state}: {answer.detail}",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from ...raft.core.errors import FencepostError, TransportError
+from ...raft.api.members import MemberRequest, Membership, RemoveMember
+from ...raft.core.errors import FencepostError, OutcomeUnknown, TransportError
 from ..config import NodeConfiguration
 from ..node import ComposedNode
 from ..parts import Parts
@@ -24,6 +25,7 @@ class Life:
         machine = parts.machine if isinstance(parts.machine, EmbeddedMachine) else None
         self.watch = Watch(self.composed.loop, self.composed.directory.incarnation, machine)
         self.composed.loop.observe(self.watch)
+        self.composed.transport.on_removed = self.watch.note_removal
         self.connection = LocalConnection(self.composed.service, event_loop)
         self.submissions = Submissions(self.composed, self.connection, event_loop, timeout_s=timeout_s)
         self._guard: asyncio.Task[None] | None = None
@@ -52,6 +54,17 @@ class Life:
             if self._guard is not None:
                 self._guard.cancel()
             await self.composed.close()
+
+    async def change_members(self, request: MemberRequest, timeout_s: float | None) -> Membership:
+        """Have the leader, which may be this node, make a membership change."""
+        try:
+            return (await self.submissions.client.ask(request, timeout_s=timeout_s)).configuration
+        except OutcomeUnknown:
+            raft = self.composed.raft
+            if not (isinstance(request, RemoveMember) and request.node in raft.committed_configuration().retired):
+                raise
+            # A program closes its node once that is removed, which can be before the leader's reply arrives.
+            return Membership.of(raft.committed_configuration())
 
     @property
     def failure(self) -> FencepostError | None:

@@ -5,23 +5,23 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection
-from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, Generic, TypeVar, overload
 from uuid import UUID
 
 from ...raft.api.cluster import TransferLeader
+from ...raft.api.members import AddMember, ListMembers, Member, Membership, PromoteMember, RemoveMember
 from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, TransportError
 from ...raft.node.reads import Consistency
+from ...raft.times import Duration, seconds
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.claim import TTL_S
 from ...transport.client.holder import Campaign
-from ..config import NodeConfiguration, retry_policy
 from ..parts import Parts, Platform
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
-from .envelope import Envelope, Retention, encode_envelope
+from .envelope import Envelope, Retention, checked_retention, encode_envelope
 from .following import follow
 from .life import Life
 from .loops import Home, at_home, iterates_at_home
@@ -29,6 +29,7 @@ from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
 from .settings import NodeSettings, configuration_of
 from .submitting import check_id
+from .timeouts import either
 from .values import Applied, Leadership, LogEntry, NodeStatus
 
 C = TypeVar("C")
@@ -38,6 +39,7 @@ T = TypeVar("T")
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
 DEFAULT_RETENTION = Retention()
+_CONSISTENCIES = tuple(Consistency)
 READ_PAUSE_S = 0.05
 """Delay before retrying an unconfirmed read, unless the leader changes first."""
 
@@ -93,10 +95,8 @@ class Node(Generic[C, R]):
         """``lease_reads`` allows ``consistency="lease"`` reads without a quorum round trip. Use the same value on every
         node (docs/guarantees.md). ``skip_entries`` are the log indexes of commands that stopped the cluster and must
         not be applied; it must also be the same on every node. Raises :class:`ConfigurationError`."""
-        if min(retention) < 1:
-            raise ConfigurationError(f"every Retention limit must be at least 1, not {tuple(retention)}")
         self._configuration = configuration_of(settings)
-        self._retention = retention
+        self._retention = checked_retention(retention)
         self._lease_reads = lease_reads
         self._outbox = outbox
         self._machine: EmbeddedMachine[C, R] | None = None
@@ -123,14 +123,14 @@ class Node(Generic[C, R]):
         outbox = self._outbox
         parts = Parts(machine=self._machine, lease_reads=self._lease_reads, platform=self._platform)
         if outbox is not None:
-            parts = _with_outbox(parts, outbox, self._configuration)
+            parts = outbox._add_to(parts, self._configuration)
         if self._user_machine is not None:
             self._use = acquire(self._user_machine)
         self._home = Home()
         try:
             life = self._life = Life(self._configuration, parts, timeout_s=TIMEOUT_S)
             if outbox is not None:
-                outbox.bind(life.submissions)
+                outbox._bind(life.submissions)
             await life.start()
         except BaseException:
             await self.close(hand_over=False)
@@ -158,16 +158,16 @@ class Node(Generic[C, R]):
                 await life.close(hand_over=hand_over)
         finally:
             if life is not None and self._outbox is not None:
-                self._outbox.release(life.submissions)
+                self._outbox._release(life.submissions)
             if use is not None and self._machine is not None:
                 # An apply that raised is not counted, but may have changed the state.
                 use.release(changed=self._machine.applied > 0 or (life is not None and life.failure is not None))
 
     @at_home
     async def stopped(self) -> None:
-        """Wait until the node has stopped: returns after :meth:`close`, raises the error that stopped it."""
+        """Wait until the node is closed or removed from its cluster (``status.removed``), or raise its failure."""
         life = self._begun
-        while not life.watch.ended:
+        while not life.watch.ended and not life.watch.removed:
             await life.watch.leadership_changed()
         life.raise_if_failed()
 
@@ -191,9 +191,10 @@ class Node(Generic[C, R]):
         command: C,
         *,
         id: str | UUID | None = None,
-        timeout: float | None = None,  # noqa: ASYNC109 - covers retries
+        timeout_s: Duration | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
     ) -> Applied[R]:
-        """Commit and apply ``command``. Works on any node. ``timeout`` is in seconds (default 30).
+        """Commit and apply ``command``. Works on any node. ``timeout_s``, or ``timeout``, defaults to 30 seconds.
 
         With an ``id`` the command is applied once, across nodes, failovers and restarts, and repeats return the first
         result until the id expires (:class:`Retention`). Without one, a lost response leaves the outcome unknown.
@@ -208,7 +209,9 @@ class Node(Generic[C, R]):
         operation_id = check_id(id)
         data = checked(self._commands, command, "command")
         envelope = Envelope(operation_id, self._retention if operation_id else None, data)
-        return await life.submissions.propose(encode_envelope(envelope), operation_id, self._results, timeout)
+        return await life.submissions.propose(
+            encode_envelope(envelope), operation_id, self._results, either(timeout_s, timeout)
+        )
 
     @at_home
     async def read(
@@ -216,7 +219,8 @@ class Node(Generic[C, R]):
         query: Callable[[], T],
         *,
         consistency: str = "linearizable",
-        timeout: float | None = None,  # noqa: ASYNC109 - covers retries
+        timeout_s: Duration | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
     ) -> T:
         """Return ``query()``, called on the node's loop once the local state satisfies ``consistency``.
 
@@ -224,14 +228,15 @@ class Node(Generic[C, R]):
         leader's lease, if ``lease_reads`` is set. ``stale`` reads the local state, at most ``status.age_s`` old. The
         query must not block or modify the state. Its exceptions propagate to the caller.
 
-        Raises :class:`NoLeader` if no quorum confirms the read within ``timeout`` seconds (default 30).
+        Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
         """
         life = self._alive
-        if consistency not in list(Consistency):
+        if consistency not in _CONSISTENCIES:
             raise ConfigurationError(
                 f"unknown consistency {consistency!r}", next_step="one of: " + ", ".join(Consistency)
             )
-        within_s = TIMEOUT_S if timeout is None else timeout
+        given_s = either(timeout_s, timeout)
+        within_s = TIMEOUT_S if given_s is None else given_s
         why = "no answer"
         try:
             async with asyncio.timeout(within_s) as limit:
@@ -251,33 +256,65 @@ class Node(Generic[C, R]):
             ) from error
 
     async def read_with_index(
-        self, query: Callable[[], T], *, consistency: str = "linearizable", timeout_s: float | None = None
+        self, query: Callable[[], T], *, consistency: str = "linearizable", timeout_s: Duration | None = None
     ) -> tuple[T, int]:
         """As :meth:`read`, but also return the index of the last log entry that the state includes.
 
         ``entries(index + 1)`` continues exactly from there. ``query`` must return a copy, since the state moves on.
         """
         applier = self._alive.composed.loop.applier
-        return await self.read(lambda: (query(), applier.last_applied), consistency=consistency, timeout=timeout_s)
+        return await self.read(lambda: (query(), applier.last_applied), consistency=consistency, timeout_s=timeout_s)
 
     def lead(
         self,
         scope: str,
         *,
-        ttl_s: float = TTL_S,
-        margin_s: float | None = None,
+        ttl_s: Duration = TTL_S,
+        margin_s: Duration | None = None,
         holder: str = "",
-        timeout_s: float | None = None,
+        timeout_s: Duration | None = None,
     ) -> Campaign:
         """As :meth:`Client.lead`, on any node. ``holder`` defaults to the node id. The scope is lost if it stops."""
         client, holder = self._alive.submissions.client, holder or self._configuration.node.id
-        return client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
+        return client.lead(
+            scope, ttl_s=seconds(ttl_s), margin_s=either(margin_s), holder=holder, timeout_s=either(timeout_s)
+        )
 
     @at_home
     async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
         """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state may take any time."""
         await self.read(lambda: None)  # Waits through an election.
         return await save_from_node(self._alive.connection.ask, path, overwrite)
+
+    # -- members ------------------------------------------------------------------------------------
+
+    @at_home
+    async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
+        """The voters and learners, as the leader sees them. Raises :class:`NoLeader`."""
+        return (await self._alive.submissions.client.ask(ListMembers(), timeout_s=either(timeout_s))).members
+
+    @at_home
+    async def add_member(
+        self, node: str, address: str, *, learner: bool = False, timeout_s: Duration | None = None
+    ) -> Membership:
+        """Add the node with this id and peer address, which was started with ``join=True``. Works on any node.
+
+        It joins as a learner and, unless ``learner`` is set, is promoted once it has caught up. Raises
+        :class:`ChangeRefused`, :class:`NotCaughtUp` (it stays a learner), :class:`NoLeader` or :class:`OutcomeUnknown`.
+        """
+        return await self._alive.change_members(
+            AddMember(node=node, address=address, learner=learner), either(timeout_s)
+        )
+
+    @at_home
+    async def promote_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
+        """Make a learner a voter. Raises what :meth:`add_member` does."""
+        return await self._alive.change_members(PromoteMember(node=node), either(timeout_s))
+
+    @at_home
+    async def remove_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
+        """Remove a member, which may be this node. Its id cannot be used again. Raises what :meth:`add_member` does."""
+        return await self._alive.change_members(RemoveMember(node=node), either(timeout_s))
 
     # -- observation --------------------------------------------------------------------------------
 
@@ -313,7 +350,7 @@ class Node(Generic[C, R]):
         life.raise_if_failed()
 
     @at_home
-    async def led(self) -> Leadership:
+    async def wait_for_leader(self) -> Leadership:
         """Wait until a leader is known and, if it is this node, has applied all committed entries."""
         life = self._alive
         while not life.watch.ended:
@@ -324,12 +361,15 @@ class Node(Generic[C, R]):
         raise life.failure or TransportError("the node was closed")
 
     @at_home
-    async def hand_over(self, target: str = "") -> str:
+    async def transfer_leadership(self, target: str = "") -> str:
         """Transfer leadership to ``target``, by default the most up-to-date voter, and return the new leader's id.
 
         Raises :class:`NotLeader`, :class:`TransferRefused` or :class:`OutcomeUnknown`.
         """
         return (await self._alive.connection.ask(TransferLeader(target))).leader
+
+    led = wait_for_leader
+    hand_over = transfer_leadership
 
     def asgi(self, *, insecure: bool = False) -> Callable[[Any, Any, Any], Any]:
         """The HTTP API and status page as an ASGI application, to mount under any prefix (docs/http.md).
@@ -361,20 +401,6 @@ class Node(Generic[C, R]):
             learners=raft.configuration.learners,
             resources={name: str(each["activation"]) for name, each in described.items()},
             ready=all(check.ok for check in life.composed.readiness(described).values()),
+            incarnation=life.composed.directory.incarnation,
+            removed=life.watch.removed,
         )
-
-
-def _with_outbox(parts: Parts, outbox: Outbox, configuration: NodeConfiguration) -> Parts:
-    resources = outbox.resources(configuration.cluster.id)
-    twice = sorted(set(resources) & set(configuration.resources))
-    if twice:
-        raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
-    configured = {name: retry_policy(each) for name, each in configuration.resources.items()}
-    return replace(
-        parts,
-        resources=resources,
-        retry_policies=outbox.retry_policies(configured),
-        activation_policies=outbox.activation_policies(),
-        runtime=outbox.runtime,
-        definitions=outbox.described(),
-    )

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 from uuid import UUID
 
 from ...raft.core.errors import ConfigurationError, FencepostError
-from ...raft.effects.policy import ActivationPolicy, RetryPolicy
+from ...raft.effects.policy import RetryPolicy
+from ...raft.handlers import EffectContext
 from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Guarantee, Resource
-from ...resources.python.adapter import ClaimHook, PythonResource
+from ...raft.times import Duration, duration_ns, moment_ns
+from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.command import id_text
+from ..config import NodeConfiguration, retry_policy
 from ..operation_ids import new_operation_id
-from .definitions import Attached, ResourceFactory, Retry, python_effect
+from ..parts import Parts
+from .definitions import Attached, ResourceFactory, Retry, python_effect, runnable
 from .effects import Definer, Effect, result_type_of
 from .handle import Handle
 from .loops import Home, at_home
 from .runtimes import HandlerLoop, runtime_on
 from .submitting import Submissions
+from .timeouts import either
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -37,10 +43,11 @@ class Outbox:
     """
 
     def __init__(self, *, handlers_on: HandlerLoop = "own") -> None:
-        self.runtime = runtime_on(handlers_on)
+        self._runtime = runtime_on(handlers_on)
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
+        self._threads = True
         self._submitter: Submissions | None = None
         self._home: Home | None = None
 
@@ -53,14 +60,18 @@ class Outbox:
         guarantee: str,
         allow_duplicates: bool = False,
         concurrency: int = 16,
+        horizon: Duration | None = None,
         retry: Retry | None = None,
         required: bool = True,
-        activation_timeout_s: float = 30.0,
+        activation_timeout_s: Duration = 30.0,
     ) -> None:
         """Add a resource whose effects are Python functions, registered with :meth:`effect`.
 
         ``guarantee`` is what the external system enforces: ``fenced``, ``keyed``, or ``naked``, which requires
-        ``allow_duplicates``. Raises :class:`ConfigurationError`.
+        ``allow_duplicates``. For ``keyed``, ``horizon`` is how long after its first attempt a command may be retried
+        (default 23 hours, 0 for no limit); keep it below the time for which the other side remembers a key.
+
+        Raises :class:`ConfigurationError`.
         """
         if guarantee not in list(Guarantee):
             raise ConfigurationError(f"unknown guarantee {guarantee!r}", next_step="one of: " + ", ".join(Guarantee))
@@ -69,19 +80,26 @@ class Outbox:
                 f"resource {name!r} is naked: it cannot detect a repeated effect",
                 next_step="use the operation id as a key and declare it keyed, or set allow_duplicates=True",
             )
+        horizon_ns = HORIZON_NS if horizon is None else duration_ns(horizon)
+        if horizon is not None and (guarantee != Guarantee.KEYED or horizon_ns < 0):
+            raise ConfigurationError(f"resource {name!r}: a horizon is 0 or more, and only for a keyed resource")
 
         def make(cluster_id: str) -> Resource:
+            threads = self._threads
             return PythonResource(
                 name,
-                {key: python_effect(effect) for key, effect in self._effects.get(name, {}).items()},
+                {key: python_effect(effect, threads=threads) for key, effect in self._effects.get(name, {}).items()},
                 guarantee=Guarantee(guarantee),
                 cluster_id=cluster_id,
                 allow_duplicates=allow_duplicates,
                 concurrency=concurrency,
-                claim=self._claims.get(name, ""),
+                horizon_ns=horizon_ns,
+                claim=runnable(self._claims[name], threads=threads) if name in self._claims else "",
             )
 
-        self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, Guarantee(guarantee)))
+        self._attach(
+            name, Attached(make, retry or Retry(), required, activation_timeout_s, Guarantee(guarantee), horizon_ns)
+        )
 
     def sqlite(
         self,
@@ -93,7 +111,7 @@ class Outbox:
         foreign_keys: bool = False,
         retry: Retry | None = None,
         required: bool = True,
-        activation_timeout_s: float = 30.0,
+        activation_timeout_s: Duration = 30.0,
     ) -> None:
         """Add a SQLite database as a ``fenced`` resource.
 
@@ -116,7 +134,7 @@ class Outbox:
         *,
         retry: Retry | None = None,
         required: bool = True,
-        activation_timeout_s: float = 30.0,
+        activation_timeout_s: Duration = 30.0,
     ) -> None:
         """Add a custom :class:`Resource`. The node calls ``make(cluster_id)`` when it starts."""
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s))
@@ -136,12 +154,19 @@ class Outbox:
         resource: str,
         payload: type[P],
         retry: Retry | None = None,
-        timeout: float | None = None,
+        query: Callable[[EffectContext, P], Any] | None = None,
+        timeout_s: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> Definer[P]:
         """Register the decorated ``handler(context: EffectContext, payload: P) -> R``, which may be async.
 
         ``payload`` and ``R`` must be JSON-serialisable types, such as dataclasses, msgspec structs or typed dicts.
-        ``retry`` replaces the resource's policy for this effect. ``timeout`` limits one call, in seconds (default 30).
+        ``retry`` replaces the resource's policy for this effect. ``timeout_s``, or ``timeout``, limits one call
+        (default 30 seconds).
+
+        ``query`` settles a command that would otherwise be in doubt. It takes the handler's arguments and returns the
+        result if the effect was applied, False if it was not, and None if it cannot tell.
+
         Raises :class:`ConfigurationError`.
         """
         attached = self._attached.get(resource)
@@ -159,7 +184,8 @@ class Outbox:
                 result_type_of(function, name),
                 function=function,
                 retry=None if retry is None else retry.policy(),
-                timeout_s=timeout,
+                timeout_s=either(timeout_s, timeout),
+                query=query,
             )
             self._add(effect)
             return effect
@@ -225,12 +251,22 @@ class Outbox:
 
     @at_home
     async def submit(
-        self, effect: Effect[P, R], payload: P, *, id: str | UUID | None = None, lane: str | None = None
+        self,
+        effect: Effect[P, R],
+        payload: P,
+        *,
+        id: str | UUID | None = None,
+        lane: str | None = None,
+        not_before: datetime | timedelta | None = None,
+        deadline: datetime | timedelta | None = None,
     ) -> Handle[R]:
         """Submit a command in the background, from any node or event loop, including from a handler.
 
         The command is durable only once ``handle.committed()`` returns. Pass ``id`` to make retries safe: the default
         is a new UUIDv7 for each call. Commands in the same ``lane`` execute in order.
+
+        No attempt starts before ``not_before``, or from ``deadline`` on. Each is a ``datetime`` with a time zone, or a
+        ``timedelta`` from now. For a repeated id, those of the first submission apply.
 
         Raises :class:`CommandInvalid` for an invalid payload, before sending anything, or the error that stopped the
         node.
@@ -239,27 +275,49 @@ class Outbox:
             raise ConfigurationError(f"{effect!r} was defined on another outbox")
         if self._submitter is None:
             raise FencepostError("the outbox has no running node", next_step="async with Node(..., outbox=outbox)")
-        operation_id = new_operation_id() if id is None else id_text(id)
-        command = Command(operation_id, effect.resource, effect.name, lane or "", effect.encode(payload))
+        now_ns = self._submitter.clock.time_ns()
+        operation_id = new_operation_id(now_ns, self._submitter.entropy) if id is None else id_text(id)
+        command = Command(
+            operation_id,
+            effect.resource,
+            effect.name,
+            lane or "",
+            effect.encode(payload),
+            moment_ns(not_before, now_ns),
+            moment_ns(deadline, now_ns),
+        )
         check_command(command)
         return Handle(self._submitter, command, effect, payload)
 
     # -- for the node -------------------------------------------------------------------------------
 
-    def bind(self, submitter: Submissions) -> None:
+    def _bind(self, submitter: Submissions) -> None:
         """Raises :class:`ConfigurationError` if the outbox is bound to another node."""
         if self._submitter is not None:
             raise ConfigurationError("the outbox belongs to another node", next_step="create one for each node")
         self._submitter = submitter
         self._home = Home()
 
-    def release(self, submitter: Submissions) -> None:
+    def _release(self, submitter: Submissions) -> None:
         """Allow another node to bind this outbox."""
         if self._submitter is submitter:
             self._submitter = self._home = None
 
-    def resources(self, cluster_id: str) -> dict[str, Resource]:
-        """Create the adapters for a starting node. Raises :class:`ConfigurationError`."""
+    def _add_to(self, parts: Parts, configuration: NodeConfiguration) -> Parts:
+        """Add the resources and their policies to a starting node. Raises :class:`ConfigurationError`."""
+        if twice := sorted(set(self._attached) & set(configuration.resources)):
+            raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
+        self._threads = parts.platform.threads
+        return replace(
+            parts,
+            resources=self._resources(configuration.cluster.id),
+            retry_policies=self._retry_policies(configuration),
+            activation_policies={name: each.activation_policy() for name, each in self._attached.items()},
+            runtime=self._runtime,
+            definitions=self._described(),
+        )
+
+    def _resources(self, cluster_id: str) -> dict[str, Resource]:
         resources = {name: attached.make(cluster_id) for name, attached in self._attached.items()}
         for name, made in resources.items():
             unknown = sorted(set(self._effects.get(name, ())) - made.effects)
@@ -270,18 +328,16 @@ class Outbox:
                 )
         return resources
 
-    def retry_policies(self, configured: Mapping[str, RetryPolicy] | None = None) -> dict[str, RetryPolicy]:
-        """The policies of the attached and the ``configured`` resources, with each effect's override."""
-        policies = {**(configured or {}), **{name: each.retry.policy() for name, each in self._attached.items()}}
+    def _retry_policies(self, configuration: NodeConfiguration) -> dict[str, RetryPolicy]:
+        """The policies of the configured and the attached resources, with each effect's override."""
+        policies = {name: retry_policy(each) for name, each in configuration.resources.items()}
+        policies |= {name: each.retry.policy() for name, each in self._attached.items()}
         for name, policy in policies.items():
             overrides = {each.name: each.retry for each in self._effects.get(name, {}).values() if each.retry}
             policies[name] = replace(policy, by_effect=overrides)
         return policies
 
-    def activation_policies(self) -> dict[str, ActivationPolicy]:
-        return {name: attached.activation_policy() for name, attached in self._attached.items()}
-
-    def described(self) -> dict[str, Any]:
+    def _described(self) -> dict[str, Any]:
         """The definitions that nodes compare, as JSON values by resource name."""
         described = {name: each.described(self._effects.get(name, {})) for name, each in self._attached.items()}
         for name in self._claims:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import sys
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
+from ...raft.logs import get_logger
 from ...raft.node.command_log import Lines
-from ...resources.common.settings import parse_address, parse_name
+from ...raft.times import Duration, duration_ns
+from ...resources.common.settings import format_duration
 from ..config import (
     RETENTION_COUNT,
     RETENTION_NS,
@@ -21,13 +25,19 @@ from ..config import (
     SnapshotsConfiguration,
     StorageConfiguration,
 )
-from ..config_file import load
+from ..config_file import load, problems_of
 from ..tls import TlsSettings
+
+_LOG = get_logger("fencepost.embedding")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """Settings of one node. Addresses are ``host:port``. Defaults match those of the configuration file."""
+    """Settings of one node. Addresses are ``host:port``. Durations are seconds or a ``timedelta``.
+
+    The defaults and rules are those of the configuration file, except that a value with which a node can run, such as
+    a very short retention, is only logged as a warning.
+    """
 
     cluster_id: str
     """Unique to the cluster, and the same on all its nodes."""
@@ -47,19 +57,22 @@ class NodeSettings:
     peers: Mapping[str, str] = field(default_factory=dict)
     """The ``peer`` address of every other node, by node id."""
     join: bool = False
-    """Wait to be added to an existing cluster with ``fencepost member add``."""
+    """Wait to be added to an existing cluster with :meth:`Node.add_member` or ``fencepost member add``."""
+    incarnation: int = 1
+    """The cluster's incarnation, for a node that joins after a restore or forced recovery. A member's
+    ``status.incarnation`` gives it. Read only while the data directory is empty."""
     tls: TlsSettings = field(default_factory=TlsSettings)
     insecure: bool = False
     """Accept plain connections beyond loopback as safe."""
-    heartbeat_s: float = 0.1
-    election_timeout_s: float = 1.0
+    heartbeat_s: Duration = 0.1
+    election_timeout_s: Duration = 1.0
     snapshot_entries: int = 100_000
     """Take a snapshot and compact the log after this many entries; 0 to disable."""
     retained_entries: int = 10_000
     """Entries kept after compaction, for lagging followers."""
     segment_bytes: int = 64 << 20
     """Size at which a new log segment is started."""
-    retention_s: float = RETENTION_NS / SECOND
+    retention_s: Duration = RETENTION_NS / SECOND
     """How long a finished command is remembered; 0 for no limit. The leader's setting applies."""
     retention_count: int = RETENTION_COUNT
     """Maximum finished commands remembered once ten minutes old; 0 for no limit."""
@@ -69,12 +82,9 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
     """Convert ``settings``, or load a file with ``FENCEPOST_*`` overrides. Raises :class:`ConfigurationError`."""
     if not isinstance(settings, NodeSettings):
         return load(Path(settings))
-    try:
-        _check(settings)
-    except ValueError as error:
-        raise ConfigurationError(str(error), next_step="correct the NodeSettings") from error
+    _check(settings)
     return NodeConfiguration(
-        cluster=ClusterConfiguration(id=settings.cluster_id, join=settings.join),
+        cluster=ClusterConfiguration(id=settings.cluster_id, join=settings.join, incarnation=settings.incarnation),
         node=NodeSection(
             id=settings.node_id,
             data_dir=Path(settings.data_dir),
@@ -90,26 +100,71 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
         peers=dict(sorted(settings.peers.items())),
         tls=settings.tls,
         raft=RaftConfiguration(
-            heartbeat_ns=int(settings.heartbeat_s * SECOND),
-            election_timeout_ns=int(settings.election_timeout_s * SECOND),
+            heartbeat_ns=duration_ns(settings.heartbeat_s),
+            election_timeout_ns=duration_ns(settings.election_timeout_s),
         ),
         storage=StorageConfiguration(segment_bytes=settings.segment_bytes),
         snapshots=SnapshotsConfiguration(entries=settings.snapshot_entries, retained=settings.retained_entries),
         outbox=OutboxConfiguration(
-            retention_ns=int(settings.retention_s * SECOND), retention_count=settings.retention_count
+            retention_ns=duration_ns(settings.retention_s),
+            retention_count=min(int(settings.retention_count), sys.maxsize),
         ),
     )
 
 
 def _check(settings: NodeSettings) -> None:
-    for name in (settings.cluster_id, settings.node_id, *settings.peers):
-        parse_name(name)
-    optional = filter(None, (settings.http, settings.advertise))
-    for address in (settings.peer, settings.client, *optional, *settings.peers.values()):
-        parse_address(address)
-    if settings.retention_s < 0 or settings.retention_count < 0:
-        raise ValueError("retention_s and retention_count must be 0 or more")
-    if problem := settings.tls.problem():
-        raise ValueError(problem)
-    if settings.node_id in settings.peers:
-        raise ValueError(f"peers names {settings.node_id!r}, which is this node; list only the others")
+    """Apply the rules of the configuration file, by writing the settings as its tables."""
+    tables: dict[str, Any] = {"peers": dict(settings.peers), "node": {"data_dir": str(Path(settings.data_dir))}}
+    for name, (key, written) in _FILE_KEYS.items():
+        section, _, leaf = key.partition(".")
+        value = getattr(settings, name)
+        try:
+            if value not in ("", None):  # Like a key that the file leaves out.
+                tables.setdefault(section, {})[leaf] = written(value)
+        except (ConfigurationError, TypeError, ValueError, OverflowError) as error:
+            raise ConfigurationError(f"{name}: {error}", next_step="correct the NodeSettings") from error
+    names = {key: name for name, (key, _) in _FILE_KEYS.items()}
+    errors = [f"tls: {problem}"] if (problem := settings.tls.problem()) else []
+    for each in problems_of(tables):
+        text = f"{names.get(each.key, each.key)}: {each.text}"
+        if each.fatal:
+            errors.append(text)
+        else:
+            _LOG.warning("setting_not_supported", problem=text)
+    if errors:
+        raise ConfigurationError("; ".join(errors), next_step="correct the NodeSettings")
+
+
+def _as_is(value: object) -> object:
+    return value
+
+
+def _count(value: object) -> object:
+    return int(value) if isinstance(value, float) else value
+
+
+def _duration(value: Duration) -> str:
+    if duration_ns(value) < 0:
+        raise ValueError(f"{value} is negative")
+    return format_duration(duration_ns(value))
+
+
+_FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
+    "cluster_id": ("cluster.id", _as_is),
+    "join": ("cluster.join", bool),
+    "incarnation": ("cluster.incarnation", _as_is),
+    "node_id": ("node.id", _as_is),
+    "peer": ("node.peer", _as_is),
+    "advertise": ("node.advertise", _as_is),
+    "client": ("node.client", _as_is),
+    "http": ("node.http", _as_is),
+    "insecure": ("node.insecure", bool),
+    "heartbeat_s": ("raft.heartbeat", _duration),
+    "election_timeout_s": ("raft.election_timeout", _duration),
+    "snapshot_entries": ("snapshots.entries", _count),
+    "retained_entries": ("snapshots.retained", _count),
+    "segment_bytes": ("storage.segment", lambda size: f"{int(size)}B"),
+    "retention_s": ("outbox.retention", _duration),
+    "retention_count": ("outbox.retention_count", _count),
+}
+"""For each field of :class:`NodeSettings`: its key in a file, and its value as a file would give it."""

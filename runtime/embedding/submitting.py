@@ -54,6 +54,7 @@ class Submissions:
         timeout_s: float,
     ) -> None:
         self._raft = composed.loop.raft
+        self.clock, self.entropy = composed.clock, composed.directory.entropy
         self._connection = connection
         self._loop = loop
         self._home = Home()

@@ -79,6 +79,10 @@ class NodeStatus:
     """Each resource's activation state on this node, such as ``follower``, ``fencing`` or ``active``."""
     ready: bool
     """As ``/readyz``: a leader whose required resources are active, or a follower that has caught up."""
+    incarnation: int = 1
+    """Raised by each restore or forced recovery. A joining node needs it in its :class:`NodeSettings`."""
+    removed: bool = False
+    """True once this node knows that it was removed from its cluster."""
 
 
 @dataclass(frozen=True, slots=True)

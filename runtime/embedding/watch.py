@@ -27,6 +27,19 @@ class Watch(LoopObserver):
         self._for_leadership = asyncio.Event()
         self._for_entries = asyncio.Event()
         self.ended = False
+        self.removed = False
+        """Whether this node's removal from the cluster is known to be committed."""
+        self._check_removal()
+
+    def note_removal(self) -> None:
+        """Also called if a peer refuses this node, which is how one learns of a removal that it was away for."""
+        self.removed = True
+        self._for_leadership.set()
+
+    def _check_removal(self) -> None:
+        raft = self._loop.raft
+        if raft.removed or (raft.configuration.retired and raft.node_id in raft.committed_configuration().retired):
+            self.note_removal()
 
     def leadership(self) -> Leadership:
         raft = self._loop.raft
@@ -58,8 +71,10 @@ class Watch(LoopObserver):
     def role_changed(self, change: RoleChange) -> None:
         self._leads_in = 0
         self._for_leadership.set()
+        self._check_removal()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        self._check_removal()
         self._for_entries.set()
         raft = self._loop.raft
         if self._machine is not None:
@@ -69,6 +84,7 @@ class Watch(LoopObserver):
             self._for_leadership.set()
 
     def restored(self, snapshot: Snapshot) -> None:
+        self._check_removal()
         self._for_entries.set()
 
     def stopped(self) -> None:

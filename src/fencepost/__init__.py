@@ -85,7 +85,7 @@ if TYPE_CHECKING:
     from .runtime.embedding.codec import Codec
     from .runtime.embedding.definitions import Retry
     from .runtime.embedding.effects import Effect
-    from .runtime.embedding.envelope import Retention
+    from .runtime.embedding.envelope import ProposalRetention, Retention
     from .runtime.embedding.handle import Handle
     from .runtime.embedding.machine import StateMachine
     from .runtime.embedding.node import Node
@@ -166,6 +166,7 @@ __all__ = [
     "OutcomeUnknown",
     "Permanent",
     "PermissionDenied",
+    "ProposalRetention",
     "PythonEffect",
     "PythonResource",
     "Resource",
@@ -236,6 +237,7 @@ _HOMES = {
     "Outbox": "runtime.embedding.outbox",
     "Permanent": "raft.handlers",
     "PermissionDenied": "raft.principal",
+    "ProposalRetention": "runtime.embedding.envelope",
     "PythonEffect": "resources.python.adapter",
     "PythonResource": "resources.python.adapter",
     "Resource": "raft.ports",

@@ -406,10 +406,6 @@ async def test_a_node_is_entered_once_and_needs_a_machine_for_proposals(tmp_path
             await node.__aenter__()
         with pytest.raises(FencepostError, match="n1"):
             await Node(settings).__aenter__()
-    with pytest.raises(ConfigurationError, match="names 'n1'"):
-        Node(replace(settings, peers={"n1": "127.0.0.1:1"}))
-    with pytest.raises(ConfigurationError, match="retention_s and retention_count must be 0 or more"):
-        Node(replace(settings, retention_s=-1))
 
 
 def test_what_an_outbox_remembers_is_as_in_a_file_unless_it_is_said(tmp_path: Path) -> None:

@@ -386,11 +386,11 @@ def test_a_claim_belongs_to_a_fenced_resource_of_handlers() -> None:
     for wrong in ("keyed", "nothing"):
         with pytest.raises(ConfigurationError, match=f"no fenced handler resource '{wrong}'"):
             outbox.claim(resource=wrong)
-    before = outbox.described()
+    before = outbox._described()
     outbox.claim(resource="mail")(lambda context: None)
     with pytest.raises(ConfigurationError, match="defined twice"):
         outbox.claim(resource="mail")(lambda context: None)
-    assert outbox.described() != before, "nodes with and without it are told apart"
+    assert outbox._described() != before, "nodes with and without it are told apart"
 
 
 async def test_a_claim_is_told_before_the_first_effect(tmp_path: Path) -> None:
@@ -445,7 +445,7 @@ def test_nodes_with_other_definitions_are_told_apart() -> None:
         outbox = Outbox()
         outbox.handlers("mail", guarantee="keyed")
         outbox.declare("send", resource="mail", payload=payload)
-        return outbox.described()
+        return outbox._described()
 
     assert described(Mail) == described(Mail)
     assert described(Mail) != described(Row)

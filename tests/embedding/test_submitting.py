@@ -52,7 +52,12 @@ class OthersThatRefuse:
 
 async def proposed(second: FencepostError) -> object:
     raft = SimpleNamespace(role=Role.LEADER)
-    composed: Any = SimpleNamespace(loop=SimpleNamespace(raft=raft), client=lambda: OthersThatRefuse(second))
+    composed: Any = SimpleNamespace(
+        clock=None,
+        directory=SimpleNamespace(entropy=None),
+        loop=SimpleNamespace(raft=raft),
+        client=lambda: OthersThatRefuse(second),
+    )
     connection: Any = LeaderThatIsReplaced(raft)
     submissions = Submissions(composed, connection, asyncio.get_running_loop(), timeout_s=5.0)
     try:

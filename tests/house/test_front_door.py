@@ -20,7 +20,7 @@ from fencepost.raft.core.errors import all_errors
 @pytest.mark.parametrize("name", [name for name in fencepost.__all__ if name != "__version__"])
 def test_every_public_name_is_there_and_documented(name: str) -> None:
     value = getattr(fencepost, name)
-    assert value.__name__ == name
+    assert getattr(fencepost, value.__name__) is value, "its own name, or an alias of a public one"
     assert value.__doc__, f"{name} says nothing about itself"
 
 

@@ -88,7 +88,7 @@ class Applier:
         self._all: dict[int, Machine] = {int(EntryKind.CLUSTER): self.cluster}
         self._all[int(EntryKind.COORDINATION)] = self.coordination
         self._all |= {int(kind): machines[kind] for kind in sorted(machines)}
-        embedded = machines.get(EntryKind.EMBEDDED)
+        embedded: object = machines.get(EntryKind.EMBEDDED)
         self.check_proposal = embedded.check_proposal if isinstance(embedded, CheckingMachine) else None
         self._activate()
         self.last_applied = 0
