@@ -50,6 +50,7 @@ class Acceptor:
         self.tls = tls
         self._handshakes = HandshakeQueue()
         self.sockets: list[socket.socket] = []
+        self._simulated: asyncio.AbstractServer | None = None
         self._listen = listen
         self.kind = port_kind
         self._make = make
@@ -68,6 +69,10 @@ class Acceptor:
     async def start(self) -> None:
         """Bind and accept. Raises :class:`ConfigurationError` when the address is not available."""
         name, port = parse_address(self._listen)
+        loop = asyncio.get_running_loop()
+        if getattr(loop, "simulated", False):  # The loop of fencepost.testing.simulate, which has no sockets.
+            self._simulated = await loop.create_server(self._protocol, name, port)
+            return
         hosts: list[str] = []
         try:
             hosts = [host for host, _ in await self._resolver.resolve(name, port)]
@@ -99,6 +104,8 @@ class Acceptor:
 
     async def close(self) -> None:
         """Stop listening. On return, every accepted socket has its protocol, which the caller must close."""
+        if self._simulated is not None:
+            self._simulated.close()
         while self.sockets:
             with self.sockets.pop() as listening:
                 asyncio.get_running_loop().remove_reader(listening.fileno())

@@ -8,6 +8,7 @@ import tempfile
 import tomllib
 import weakref
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -23,7 +24,8 @@ from ...runtime.parts import Platform
 from ...transport.address import parse_address
 from ...transport.client.api import Client
 from ..cluster.local import free_peer_addresses
-from .network import Network, NodeResolver
+from .network import HOST, Network, NodeResolver
+from .simulator import running_simulator
 
 M = TypeVar("M")
 S = TypeVar("S", bound=StateMachine[Any, Any])
@@ -36,6 +38,7 @@ _TIMING_TABLE = '\n[raft]\nheartbeat = "50ms"\nelection_timeout = "300ms"\n'
 
 class Cluster(Generic[M]):
     """Nodes in this process, on free loopback ports. ``async with`` starts them all, and stops them at its end.
+    A cluster that is created under :func:`simulate` runs on the simulator instead.
 
     ``nodes`` is a number (``n1``, ``n2``, ...) or a list of names. ``machine`` and ``outbox`` are called at each start
     of a node and return its state machine and its :class:`Outbox`. ``commands``, ``results``, ``retention`` and
@@ -93,6 +96,9 @@ class Cluster(Generic[M]):
         weakref.finalize(self, self._held.close)
         self.folder = Path(self._held.enter_context(tempfile.TemporaryDirectory()) if folder is None else folder)
         """Holds a data directory for each node, named after it."""
+        self._simulator = running_simulator()
+        if self._simulator is not None and (http or config is not None or "tls" in settings):
+            raise ConfigurationError("the simulator has no HTTP, TLS or configuration files; use real ports for them")
         self._network = Network()
         self._peers: dict[str, str] = {}
         self._http_addresses: dict[str, str] = {}
@@ -125,7 +131,10 @@ class Cluster(Generic[M]):
     def _reserve(self, name: str) -> None:
         if name in self._peers:
             raise ConfigurationError(f"the cluster already has a node {name!r}")
-        found = free_peer_addresses(["peer", "http"] if self._http else ["peer"], reserved=self._held)
+        if self._simulator is None:
+            found = free_peer_addresses(["peer", "http"] if self._http else ["peer"], reserved=self._held)
+        else:
+            found = {"peer": f"{HOST}:{self._simulator.free_port()}"}
         self._peers[name], self._http_addresses[name] = found["peer"], found.get("http", "")
         self._network.down.add(name)
         for address in (found["peer"], client_address(found["peer"])):
@@ -168,6 +177,8 @@ class Cluster(Generic[M]):
 
     def client(self, **options: Any) -> Client:
         """A new :class:`Client` of this cluster, which the caller closes. Partitions do not affect it."""
+        if self._simulator is not None:
+            options = {"clock": self._simulator.clock, "randomness": self._simulator, **options}
         return Client(self.endpoints, cluster_id=self.cluster_id, **options)
 
     def _check(self, names: Collection[str]) -> None:
@@ -188,7 +199,8 @@ class Cluster(Generic[M]):
                 self.outboxes[name] = self._outbox()
             options: dict[str, Any] = self._options
             node = Node(settings, machine, outbox=self.outboxes.get(name), **options)
-            node._platform = Platform(resolver=NodeResolver(self._network, name))
+            platform = Platform() if self._simulator is None else self._simulator.platform(self.folder / name)
+            node._platform = replace(platform, resolver=NodeResolver(self._network, name))
             self._network.down.discard(name)
             self.nodes[name] = await node.__aenter__()
 
@@ -263,7 +275,7 @@ class Cluster(Generic[M]):
         deadline = asyncio.get_running_loop().time() + timeout_s
         while (leader := await self.leader(timeout_s=timeout_s)) != target:
             try:
-                await self.nodes[leader].hand_over(target)
+                await self.nodes[leader].transfer_leadership(target)
             except (TransferRefused, NotLeader, OutcomeUnknown):
                 if asyncio.get_running_loop().time() >= deadline:
                     raise

@@ -23,7 +23,7 @@ class Network:
         """Nodes that are not listening."""
         self._groups: list[frozenset[str]] | None = None
         self._relays: dict[tuple[str, int], asyncio.Task[asyncio.Server]] = {}
-        self._ends: set[_End] = set()
+        self._ends: dict[_End, None] = {}
 
     def connected(self, first: str, second: str) -> bool:
         groups = self._groups
@@ -86,7 +86,7 @@ class _End(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        self.network._ends.add(self)
+        self.network._ends[self] = None
         if not self.network.connected(*self.route):
             self.transport.abort()
 
@@ -95,7 +95,7 @@ class _End(asyncio.Protocol):
             self.other.transport.write(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.network._ends.discard(self)
+        del self.network._ends[self]
         self.closed.set_result(None)
         if self.other is not None:
             self.other.transport.close()

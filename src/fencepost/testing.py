@@ -1,7 +1,8 @@
 """Tools for testing your own code against fencepost. See docs/testing.md.
 
 :func:`effect_contract` checks a handler's declared guarantee under faults; pytest has a fixture and a marker of that
-name too. :class:`Cluster` runs several nodes in the test's process.
+name too. :class:`Cluster` runs several nodes in the test's process, on real ports or under :func:`simulate`.
+:func:`check_state_machine` tests a state machine's determinism and snapshots.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from .jepsen.contracts.report import CellReport, ContractViolated, Report, Verdi
 from .jepsen.contracts.run import effect_contract
 from .jepsen.contracts.world import ClaimedEffect, NotShown, World
 from .jepsen.embedded.cluster import Cluster
+from .jepsen.embedded.machine_check import StateMachineFaulty, check_state_machine
+from .jepsen.embedded.simulator import simulate
 
 __all__ = [
     "CellReport",
@@ -18,7 +21,10 @@ __all__ = [
     "ContractViolated",
     "NotShown",
     "Report",
+    "StateMachineFaulty",
     "Verdict",
     "World",
+    "check_state_machine",
     "effect_contract",
+    "simulate",
 ]

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from fencepost import Command, ConfigurationError, FencepostError, NoEndpoint, NoLeader, OutcomeUnknown
-from fencepost.testing import Cluster
+from fencepost.testing import Cluster, simulate
 
 from .support import Add, Counters
 
@@ -52,3 +54,47 @@ async def test_failure_of_a_node_is_raised_at_the_end():
 
     with pytest.raises(FencepostError, match="cannot take it"):
         await run()
+
+
+def test_partition_and_restart_on_the_simulator():
+    simulate(isolate_the_leader())
+
+
+async def eventful_run() -> list[tuple[str, int, float]]:
+    seen = []
+    async with Cluster(3, machine=Counters, snapshot_entries=10, retained_entries=0) as cluster:
+        for fault in range(4):
+            leader = await cluster.leader()
+            for number in range(8):
+                await cluster.nodes[await cluster.follower()].propose(Add("a", 1), id=f"{fault}-{number}")
+            seen.append((leader, cluster.nodes[leader].status.term, asyncio.get_running_loop().time()))
+            cluster.heal()
+            if fault % 2:
+                cluster.partition(leader)
+            else:
+                await cluster.restart(leader, hand_over=False)
+        cluster.heal()
+        for name, node in cluster.nodes.items():
+            await node.read(lambda: None)
+            assert cluster.machines[name].values == {"a": 32}
+    return seen
+
+
+def test_seed_decides_the_run():
+    first, again, other = (simulate(eventful_run(), seed=seed) for seed in (1, 1, 2))
+    assert first == again != other
+
+
+def test_simulation_that_never_ends_times_out_and_cleans_up():
+    cleaned = []
+
+    async def wait() -> None:
+        try:
+            async with Cluster(1):
+                await asyncio.Event().wait()
+        finally:
+            cleaned.append(True)
+
+    with pytest.raises(TimeoutError, match="after 5 s of virtual time"):
+        simulate(wait(), timeout_s=5)
+    assert cleaned

@@ -1,0 +1,203 @@
+"""Checks that a state machine is deterministic, and that its snapshots restore its state.
+
+The machine is driven through the adapter that a node uses, so codecs and snapshots are treated as in production.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.errors import ConfigurationError
+from ...runtime.embedding.admission import check_methods
+from ...runtime.embedding.codec import Codec, checked, codecs_of
+from ...runtime.embedding.envelope import Envelope, Status, decode_verdict, encode_envelope
+from ...runtime.embedding.machine import EmbeddedMachine, StateMachine
+from .machine_state import Flat, difference, flatten
+
+M = TypeVar("M", bound=StateMachine[Any, Any])
+
+POINTS_MAX = 32
+"""States are compared and snapshots taken at about this many points. Every result is compared."""
+
+_IN_CHILD = "FENCEPOST_CHECKING_MACHINE"
+# The clock is moved before anything is imported, so that `from time import time` gets the moved one too.
+_CHILD = """
+import pickle, sys, time
+from multiprocessing.spawn import prepare
+real = time.time_ns
+time.time_ns = lambda: real() + 400 * 87_001 * 10**9
+time.time = lambda: time.time_ns() / 1e9
+with open(sys.argv[1], "rb") as file:
+    prepare(pickle.load(file))
+    trace = pickle.load(file).trace()
+with open(sys.argv[1], "wb") as file:
+    pickle.dump(trace, file)
+"""
+
+
+class StateMachineFaulty(AssertionError):
+    """Raised by :func:`check_state_machine`. The message names the command and the value that differs."""
+
+
+def check_state_machine(
+    make: Callable[[], M],
+    examples: Iterable[Any],
+    *,
+    state: Callable[[M], object] | None = None,
+    commands: Codec[Any] | None = None,
+    results: Codec[Any] | None = None,
+    other_processes: bool = True,
+) -> None:
+    """Apply the ``examples`` in order to machines from ``make``, and raise :class:`StateMachineFaulty` if they differ.
+
+    The commands are applied twice in this process, and in two others that have different hash seeds and a later date.
+    Snapshots are restored into new and used machines, which must then continue like the original.
+
+    Results, digests and all of the machine's attributes are compared. If some attributes may differ, such as a cache,
+    pass ``state``, which returns what must not. ``commands`` and ``results`` are codecs, as for :class:`Node`. The
+    other processes import ``make``, ``state`` and the codecs, so define them at module level, or else pass
+    ``other_processes=False``. Only what the examples exercise can be found.
+    """
+    first = make()
+    check_methods(first)
+    own = (commands, results) if commands and results else codecs_of(first)
+    encoded = [checked(commands or own[0], each, "command") for each in examples]
+    if not encoded:
+        raise ConfigurationError("check_state_machine needs at least one command")
+    script = _Script(make, encoded, state, commands, results)
+    expected = script.trace()
+    _compare(expected, script.trace(), "not deterministic: in a second run")
+    _check_snapshots(script, expected)
+    for hash_seed in (1, 2) if other_processes else ():
+        where = "in a process with another hash seed and date"
+        _compare(expected, _trace_elsewhere(script, hash_seed), f"not deterministic: {where}")
+
+
+_Trace = dict[int, Flat]
+"""By number of commands applied: the last result and, at some points, the state."""
+
+
+@dataclass(frozen=True)
+class _Script:
+    make: Callable[[], Any]
+    encoded: list[bytes]
+    state: Callable[[Any], object] | None
+    commands: Codec[Any] | None
+    results: Codec[Any] | None
+
+    @property
+    def points(self) -> list[int]:
+        return [*range(0, len(self.encoded), len(self.encoded) // POINTS_MAX + 1), len(self.encoded)]
+
+    def trace(self) -> _Trace:
+        run, points = _Run(self), self.points
+        trace = {0: run.state()}
+        for number in range(1, len(self.encoded) + 1):
+            trace[number] = run.step() | (run.state() if number in points else {})
+        return trace
+
+
+class _Run:
+    """One machine, and how many of the commands it has applied."""
+
+    def __init__(self, script: _Script, position: int = 0) -> None:
+        self._script = script
+        self._machine = script.make()
+        own = (script.commands, script.results) if script.commands and script.results else codecs_of(self._machine)
+        self._results = script.results or own[1]
+        self.adapter = EmbeddedMachine(self._machine, script.commands or own[0], self._results)
+        self.position = 0
+        self.advance(position)
+
+    def step(self) -> Flat:
+        data = encode_envelope(Envelope("", None, self._script.encoded[self.position]))
+        self.position += 1
+        try:
+            verdict = decode_verdict(self.adapter.apply(Entry(self.position, 1, EntryKind.EMBEDDED, 0, data)))
+            if verdict.status == Status.APPLIED:
+                return flatten(self._results.decode(verdict.result), "result")
+        except Exception as error:
+            raise StateMachineFaulty(f"command {self.position} raised {error!r}") from error
+        raise StateMachineFaulty(f"command {self.position} was applied, but {verdict.detail}")
+
+    def advance(self, position: int) -> None:
+        while self.position < position:
+            self.step()
+
+    def state(self) -> Flat:
+        machine, select = self._machine, self._script.state
+        digest = {"state_digest()": repr(machine.state_digest())} if hasattr(machine, "state_digest") else {}
+        return flatten(machine if select is None else select(machine), "state") | digest
+
+
+def _compare(expected: _Trace, found: _Trace, what: str) -> None:
+    for number, values in found.items():
+        if differs := difference(expected[number], values):
+            raise StateMachineFaulty(f"{what}, after {number} commands {differs}")
+
+
+def _check_snapshots(script: _Script, expected: _Trace) -> None:
+    points, end = script.points, len(script.encoded)
+    for before, point in zip([end, *points], points, strict=False):
+        source = _Run(script, point)
+        try:
+            at_once, captured = list(source.adapter.snapshot()), source.adapter.snapshot()
+            source.advance(end)  # A node consumes the chunks on another thread, while it applies more commands.
+            late = list(captured)
+        except Exception as error:
+            raise StateMachineFaulty(f"the snapshot after {point} commands raised {error!r}") from error
+        for what, chunks, target in (
+            ("the snapshot does not restore the state", at_once, _Run(script)),
+            ("restore does not replace the earlier state", at_once, _Run(script, before)),
+            ("the snapshot refers to state that changes later", late, _Run(script)),
+        ):
+            try:
+                target.adapter.restore(chunks)
+            except Exception as error:
+                raise StateMachineFaulty(f"{what}: restoring it after {point} commands raised {error!r}") from error
+            target.position = point
+            state = {path: value for path, value in expected[point].items() if not path.startswith("result")}
+            _compare({point: state}, {point: target.state()}, f"{what}: once restored")
+            later = {n: target.step() | (target.state() if n == end else {}) for n in range(point + 1, end + 1)}
+            results = {n: _results_only(expected[n]) if n < end else expected[n] for n in later}
+            _compare(results, later, f"{what}: restored from command {point}")
+
+
+def _results_only(values: Flat) -> Flat:
+    return {path: value for path, value in values.items() if path.startswith("result")}
+
+
+def _trace_elsewhere(script: _Script, hash_seed: int) -> _Trace:
+    remedy = (
+        'define it at module level, call the check under `if __name__ == "__main__"`, or pass other_processes=False'
+    )
+    if _IN_CHILD in os.environ:
+        raise ConfigurationError("importing the state machine starts the check again", next_step=remedy)
+    try:
+        pickled = pickle.dumps(script)
+    except (pickle.PicklingError, AttributeError, TypeError) as error:
+        raise ConfigurationError(f"another process cannot import the machine: {error}", next_step=remedy) from error
+    preparation: dict[str, object] = {"sys_path": [*sys.path, os.getcwd()]}
+    if b"__main__" in pickled and (main := getattr(sys.modules["__main__"], "__file__", None)):
+        preparation["init_main_from_path"] = main
+    with tempfile.TemporaryDirectory() as folder:
+        exchange = Path(folder) / "exchange"
+        exchange.write_bytes(pickle.dumps(preparation) + pickled)
+        environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), _IN_CHILD: "1"}
+        ran = subprocess.run(
+            [sys.executable, "-c", _CHILD, exchange], env=environment, capture_output=True, check=False
+        )
+        if ran.returncode:
+            lines = ran.stderr.decode(errors="replace").splitlines()
+            raise ConfigurationError("the machine failed in another process", tried=lines[-10:], next_step=remedy)
+        trace: _Trace = pickle.loads(exchange.read_bytes())
+    return trace
