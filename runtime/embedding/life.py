@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from ...raft.api.members import MemberRequest, Membership, RemoveMember
-from ...raft.core.errors import FencepostError, OutcomeUnknown, TransportError
+from ...raft.core.errors import FencepostError, TransportError
 from ..config import NodeConfiguration
 from ..node import ComposedNode
 from ..parts import Parts
@@ -54,17 +53,6 @@ class Life:
             if self._guard is not None:
                 self._guard.cancel()
             await self.composed.close()
-
-    async def change_members(self, request: MemberRequest, timeout_s: float | None) -> Membership:
-        """Have the leader, which may be this node, make a membership change."""
-        try:
-            return (await self.submissions.client.ask(request, timeout_s=timeout_s)).configuration
-        except OutcomeUnknown:
-            raft = self.composed.raft
-            if not (isinstance(request, RemoveMember) and request.node in raft.committed_configuration().retired):
-                raise
-            # A program closes its node once that is removed, which can be before the leader's reply arrives.
-            return Membership.of(raft.committed_configuration())
 
     @property
     def failure(self) -> FencepostError | None:

@@ -11,8 +11,8 @@ from typing import IO, Any, Generic, TypeVar, overload
 from uuid import UUID
 
 from ...raft.api.cluster import TransferLeader
-from ...raft.api.members import AddMember, ListMembers, Member, Membership, PromoteMember, RemoveMember
-from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, TransportError
+from ...raft.api.members import Member, Membership
+from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
 from ...raft.node.reads import Consistency
 from ...raft.times import Duration, seconds
 from ...transport.client.backup import Backup, save_from_node
@@ -290,31 +290,33 @@ class Node(Generic[C, R]):
 
     @at_home
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
-        """The voters and learners, as the leader sees them. Raises :class:`NoLeader`."""
-        return (await self._alive.submissions.client.ask(ListMembers(), timeout_s=either(timeout_s))).members
+        """As :meth:`Client.members`. This and the methods that change members work on any node."""
+        return await self._alive.submissions.client.members(timeout_s=timeout_s)
 
     @at_home
     async def add_member(
         self, node: str, address: str, *, learner: bool = False, timeout_s: Duration | None = None
     ) -> Membership:
-        """Add the node with this id and peer address, which was started with ``join=True``. Works on any node.
-
-        It joins as a learner and, unless ``learner`` is set, is promoted once it has caught up. Raises
-        :class:`ChangeRefused`, :class:`NotCaughtUp` (it stays a learner), :class:`NoLeader` or :class:`OutcomeUnknown`.
-        """
-        return await self._alive.change_members(
-            AddMember(node=node, address=address, learner=learner), either(timeout_s)
-        )
+        """As :meth:`Client.add_member`. Start the new node with ``join=True`` first."""
+        return await self._alive.submissions.client.add_member(node, address, learner=learner, timeout_s=timeout_s)
 
     @at_home
     async def promote_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
-        """Make a learner a voter. Raises what :meth:`add_member` does."""
-        return await self._alive.change_members(PromoteMember(node=node), either(timeout_s))
+        """As :meth:`Client.promote_member`."""
+        return await self._alive.submissions.client.promote_member(node, timeout_s=timeout_s)
 
     @at_home
     async def remove_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
-        """Remove a member, which may be this node. Its id cannot be used again. Raises what :meth:`add_member` does."""
-        return await self._alive.change_members(RemoveMember(node=node), either(timeout_s))
+        """As :meth:`Client.remove_member`. It may be this node. On the removed node, :meth:`stopped` returns."""
+        life = self._alive
+        try:
+            return await life.submissions.client.remove_member(node, timeout_s=timeout_s)
+        except OutcomeUnknown:
+            # A program closes its node once that is removed, which can be before the leader's reply arrives.
+            committed = life.composed.raft.committed_configuration()
+            if node not in committed.retired:
+                raise
+            return Membership.of(committed)
 
     # -- observation --------------------------------------------------------------------------------
 

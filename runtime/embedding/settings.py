@@ -158,6 +158,7 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "advertise": ("node.advertise", _as_is),
     "client": ("node.client", _as_is),
     "http": ("node.http", _as_is),
+    "http_require_credential": ("node.http_require_credential", bool),
     "insecure": ("node.insecure", bool),
     "heartbeat_s": ("raft.heartbeat", _duration),
     "election_timeout_s": ("raft.election_timeout", _duration),
