@@ -22,6 +22,7 @@ from .signature import Credentials, signed
 _CODE = re.compile(rb"<Code>([A-Za-z0-9.]{1,100})</Code>")
 _MESSAGE = re.compile(rb"<Message>([^<]{1,200})</Message>")
 NO_SUCH_ETAG = '"00000000000000000000000000000000"'
+PROBE_TRIES = 3
 THROTTLED_TRIES = 4
 THROTTLED_PAUSE_S_MAX = 2.0
 _PROBE = b"fencepost asks whether conditions are kept\n"
@@ -81,6 +82,7 @@ class S3Object:
         self.shortfall = ""
         """Why the store may accept a write whose condition fails; empty if no reason is known."""
         self._versioned = False
+        self._bare_etags = False
 
     async def test(self) -> None:
         """Check on a probe object that the store honours conditional writes.
@@ -94,15 +96,37 @@ class S3Object:
             await self._probe({"If-None-Match": "*"}, made=True)
             for condition in ({"If-None-Match": "*"}, {"If-Match": NO_SUCH_ETAG}):
                 await self._probe(condition, made=False)
+            self._bare_etags = await self._needs_bare_etags()
+            if self._bare_etags:
+                await self._probe(self._if_match(NO_SUCH_ETAG), made=False)
             await self._probe_missing()
         except AnswerLost as error:
             raise self._unreachable("does not answer", error) from error
         self.tested = True
 
+    async def _needs_bare_etags(self) -> bool:
+        """Checks that a correct If-Match is accepted. Some releases of Ceph accept an ETag only without its quotes."""
+        for _ in range(PROBE_TRIES):  # Another node may rewrite the probe object meanwhile.
+            etag = (await self.read(".probe")).version
+            for bare in (False, True) if etag else ():
+                reply = await self._send("PUT", _PROBE, {"If-Match": etag.strip('"') if bare else etag}, ".probe")
+                if reply.status == 200:
+                    return bare
+                if reply.status not in (400, 404, 409, 412):
+                    raise self._unavailable(reply)
+        raise ConfigurationError(
+            f"resource {self._name!r}: {self._url} refuses If-Match even with an object's current ETag, so nothing "
+            "could be written",
+            next_step="use a store that has conditional writes, with no proxy in between that changes ETags",
+        )
+
+    def _if_match(self, etag: str) -> dict[str, str]:
+        return {"If-Match": etag.strip('"') if self._bare_etags else etag}
+
     async def _probe_missing(self) -> None:
         """Detects minio/minio#21526. Those releases also have #21603, which no probe can provoke."""
         beside = f".probe-{secrets.token_hex(8)}"
-        reply = await self._send("PUT", _PROBE, {"If-Match": NO_SUCH_ETAG}, beside)
+        reply = await self._send("PUT", _PROBE, self._if_match(NO_SUCH_ETAG), beside)
         if reply.status == 429 or reply.status >= 500:
             raise self._unavailable(reply)
         if reply.status == 200:
@@ -126,9 +150,9 @@ class S3Object:
             )
         raise self._unavailable(reply)
 
-    async def read(self) -> Versioned:
+    async def read(self, beside: str = "") -> Versioned:
         try:
-            reply = await self._send("GET", b"", {})
+            reply = await self._send("GET", b"", {}, beside)
         except AnswerLost as error:
             raise self._unreachable("cannot be read", error) from error
         if reply.status == 200 and reply.headers.get("ETag"):
@@ -143,7 +167,7 @@ class S3Object:
         raise self._unavailable(reply)
 
     async def replace(self, data: bytes, before: str) -> str:
-        condition = {"If-Match": before} if before else {"If-None-Match": "*"}
+        condition = self._if_match(before) if before else {"If-None-Match": "*"}
         reply = await self._send("PUT", data, {**condition, "Content-Type": "application/json"})
         if reply.status == 200 and reply.headers.get("ETag"):
             if not self._versioned and reply.headers.get("x-amz-version-id", "null") != "null":

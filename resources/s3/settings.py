@@ -40,8 +40,8 @@ class Settings(BoundedLedgerSettings, TlsSettings):
     session_token_env: str = setting(
         "session_token_env",
         VARIABLE,
-        "the environment variable that holds the session token, if any",
-        default="AWS_SESSION_TOKEN",
+        "the environment variable that holds the session token; AWS_SESSION_TOKEN if that belongs to the access key",
+        default="",
     )
     object_bytes_max: int = setting(
         "object_max",
@@ -75,4 +75,12 @@ class Settings(BoundedLedgerSettings, TlsSettings):
         tls = self.client_tls(self.name, encrypted=not self.endpoint or uses_tls(self.endpoint))
         place = S3Place(self.bucket, self.key or f"fencepost/{self.name}.json", self.region, self.endpoint, tls)
         keys = self.secret(environment, self.access_key_env), self.secret(environment, self.secret_key_env)
-        return place, Credentials(*keys, environment.get(self.session_token_env, ""))
+        return place, Credentials(*keys, self._session_token(environment, keys[0]))
+
+    def _session_token(self, environment: Mapping[str, str], access_key: str) -> str:
+        if self.session_token_env:
+            return environment.get(self.session_token_env, "")
+        # A store with keys of its own must not be sent the token of this machine's session at Amazon. Amazon's
+        # temporary access keys begin with ASIA, and never work without a token.
+        belongs = access_key == environment.get("AWS_ACCESS_KEY_ID") or access_key.startswith("ASIA")
+        return environment.get("AWS_SESSION_TOKEN", "") if belongs else ""

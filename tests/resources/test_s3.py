@@ -16,6 +16,7 @@ from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnav
 from fencepost.raft.ports import AttemptStatus, Guarantee
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.s3.adapter import Credentials, S3Effect, S3Place, S3Resource
+from fencepost.resources.s3.settings import Settings
 from fencepost.resources.s3.signature import signed
 
 from ..servers.cutting import way_to
@@ -161,9 +162,47 @@ async def claim_at(server):
     return resource
 
 
-def empty_store(request):
-    status = 412 if ".probe" in request.path else 404 if request.method == "GET" else 200
+def empty_store(request, accepts=('"1"',)):
+    """It holds only the probe object, whose ETag is "1"."""
+    if request.method == "GET":
+        status = 200 if request.path.endswith(".probe") else 404
+    else:
+        status = 412 if ".probe" in request.path and request.headers["If-Match"] not in accepts else 200
     return status, {"ETag": '"1"', "Set-Cookie": "a=1"}, b""
+
+
+@pytest.mark.parametrize("accepts", [['"1"', "1"], ["1"]])
+async def test_an_etag_loses_its_quotes_only_for_a_store_that_needs_it(scripted, accepts):
+    scripted.answer = lambda got: empty_store(got, accepts)
+    place = S3Place("bucket", "key", "us-east-1", scripted.url)
+    async with closing(S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")) as resource:
+        await resource.open()
+        for term in (1, 2):
+            await resource.claim(token(term), "n1")
+    assert (resource.guarantee, scripted.requests[-1].headers["If-Match"]) == (Guarantee.FENCED, accepts[0])
+
+
+@pytest.mark.parametrize(
+    ("accepts", "says"),
+    [([], "refuses If-Match even with an object's current ETag"), (["1", "0" * 32], "does not honour If-Match")],
+    ids=["refuses every form", "ignores the form without quotes"],
+)
+async def test_a_store_without_a_working_form_of_if_match_is_refused(scripted, accepts, says):
+    scripted.answer = lambda got: empty_store(got, accepts)
+    with pytest.raises(ConfigurationError, match=says):
+        await claim_at(scripted)
+
+
+@pytest.mark.parametrize(
+    ("key", "variable", "sent"),
+    [("own", "", None), ("own", "AWS_SESSION_TOKEN", "session"), ("amazon", "", "session"), ("ASIA1", "", "session")],
+)
+async def test_a_session_token_goes_only_with_its_own_key(scripted, key, variable, sent):
+    scripted.answer = empty_store
+    names = {"access_key_env": "KEY", "secret_key_env": "KEY", "session_token_env": variable}
+    settings = Settings(name="ledger", bucket="bucket", endpoint=scripted.url, **names)
+    await settings.read_ledger({"KEY": key, "AWS_ACCESS_KEY_ID": "amazon", "AWS_SESSION_TOKEN": "session"})
+    assert [each.headers["X-Amz-Security-Token"] for each in scripted.requests] == [sent]
 
 
 async def test_throttling_is_waited_out_and_no_cookie_is_kept(scripted):
