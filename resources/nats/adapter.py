@@ -24,6 +24,8 @@ _TOO_LARGE = (10054, 10097)
 """JetStream's error codes for a message or header over the stream's limit."""
 _NOT_STORED = (10002, 10023, 10060, 10109)
 """The account or server is full, another stream has the subject, or the stream is sealed."""
+_ID_RESERVED = 10158
+"""The id is known, but has no stored message. Before 2.11 the reply is a duplicate with sequence 0."""
 _STORE_FAILED = 10077
 """A full stream, or an I/O error after which the message may exist."""
 
@@ -134,7 +136,7 @@ class NatsResource(LocalFenceAdapter):
             except NoAnswer as error:
                 return unknown(f"no acknowledgement: {error}")
             if "error" in ack or not ack.get("seq"):
-                return _rejection(ack.get("error", {}))
+                return _rejection(ack)
             duplicate = bool(ack.get("duplicate"))
             if duplicate and await self._differs(connection, ack["seq"], attempt):
                 return failed(f"OPERATION_ID_REUSED: message {ack['seq']} has the same id and different content")
@@ -149,8 +151,16 @@ class NatsResource(LocalFenceAdapter):
         return False
 
 
-def _rejection(error: Mapping[str, Any]) -> AttemptOutcome:
+def _rejection(ack: Mapping[str, Any]) -> AttemptOutcome:
+    error = ack.get("error", {})
     code, text = error.get("err_code"), error.get("description", "the message is not stored yet")
+    if code == _ID_RESERVED or (ack.get("duplicate") and not error):
+        # A replicated stream reserves an id before it stores the message, and some releases keep the reservation if
+        # they then refuse it. Either way this copy was dropped. If an earlier one is uncertain, the log knows.
+        return waits(
+            "the stream has reserved this id, for a message that it is still storing or that it has refused; "
+            "the reservation ends with the duplicate window"
+        )
     if code in _TOO_LARGE:
         return failed(text)
     if code in _NOT_STORED or (code == _STORE_FAILED and text.startswith("maximum")):

@@ -15,6 +15,7 @@ from urllib.parse import unquote, urlsplit
 from ...raft.core.errors import ConfigurationError
 from ..common.payload_template import NotBindable
 from ..common.server_url import MALFORMED
+from ..common.tls import ClientTls
 
 
 class NotDelivered(Exception):
@@ -32,7 +33,7 @@ class NoAnswer(Exception):
 class Pool:
     """Connections to the servers of ``nats://credentials@host:port,host:port``."""
 
-    def __init__(self, resource: str, url: str, connect_ns: int, answer_ns: int) -> None:
+    def __init__(self, resource: str, url: str, connect_ns: int, answer_ns: int, tls: ClientTls) -> None:
         parts = urlsplit(url)
         hosts = parts.netloc.rpartition("@")[2].split(",")
         if parts.path.strip("/") or parts.query or parts.fragment or not all(hosts):
@@ -41,6 +42,7 @@ class Pool:
         self._servers = [f"{parts.scheme}://{host}" for host in hosts]
         user = unquote(parts.username or "") or None
         self._login = {"token": user} if parts.password is None else {"user": user, "password": unquote(parts.password)}
+        self._tls = tls
         self._connect_s, self._answer_s = connect_ns / 1e9, answer_ns / 1e9
         self._connections: list[Connection] = []
 
@@ -51,12 +53,18 @@ class Pool:
             if not connection.busy:
                 connection.busy = True
                 return connection
+        options: dict[str, Any] = dict(self._login)
+        if self._tls.configured or self._servers[0].startswith("tls:"):
+            try:
+                options["tls"] = await self._tls.context()  # With a context, the library insists on TLS.
+            except ConfigurationError as error:
+                raise NotDelivered(error.message) from None
         failures = []
         for server in list(self._servers):
             connection = Connection(self._answer_s)
             self._connections.append(connection)
             try:
-                await connection.connect(server, self._login, self._connect_s)
+                await connection.connect(server, options, self._connect_s)
                 return connection
             except NotDelivered as error:
                 failures.append(f"{server}: {error}")
@@ -85,7 +93,7 @@ class Connection:
         self._events: asyncio.Queue[Any] = asyncio.Queue()
         """Replies and errors, in order of arrival."""
 
-    async def connect(self, server: str, login: dict[str, Any], timeout_s: float) -> None:
+    async def connect(self, server: str, options: dict[str, Any], timeout_s: float) -> None:
         try:
             async with asyncio.timeout(timeout_s):
                 await self.client.connect(
@@ -97,7 +105,7 @@ class Connection:
                     reconnect_time_wait=0,
                     error_cb=self._events.put,
                     closed_cb=self._closed,
-                    **login,
+                    **options,
                 )
                 await self.client.subscribe(f"{self._inbox}.*", cb=self._events.put)
                 await self.client.flush(timeout_s)  # connect() also succeeds if the server hangs up in the handshake.

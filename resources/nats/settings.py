@@ -10,6 +10,7 @@ from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ..common.settings import DURATION, NAME, TEXT, count, setting
 from ..common.shared_settings import ServerSettings
+from ..common.tls import TlsSettings
 from .adapter import NatsResource
 from .connection import Pool
 from .message import MessageTemplate
@@ -25,7 +26,7 @@ class EffectSettings:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(ServerSettings):
+class Settings(ServerSettings, TlsSettings):
     kind = NatsResource.kind
     effect_type = EffectSettings
     guarantee = Guarantee.KEYED
@@ -39,7 +40,8 @@ class Settings(ServerSettings):
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        pool = Pool(self.name, self.address(environment), self.connect_timeout_ns, self.answer_timeout_ns)
+        tls = self.client_tls(self.name, encrypted=True)  # NATS negotiates TLS under either scheme.
+        pool = Pool(self.name, self.address(environment), self.connect_timeout_ns, self.answer_timeout_ns, tls)
         templates = {name: self.compile(name, effect) for name, effect in self.effects.items()}
         return NatsResource(self.name, self.stream, templates, pool, cluster_id, self.concurrency)
 

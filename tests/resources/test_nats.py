@@ -130,6 +130,26 @@ async def test_a_command_waits_until_the_stream_can_take_it(nats, connect, confi
     assert nats.ids() == ["a", "b"]
 
 
+@pytest.mark.parametrize(
+    "reply",
+    [{"duplicate": True}, {"error": {"code": 409, "err_code": 10158, "description": "in process"}}],
+    ids=["as 2.10.26 replies", "as 2.11.11 replies"],
+)
+async def test_an_id_that_a_replicated_stream_has_reserved_waits(nats, connect, reply):
+    async def answer(message):
+        await message.respond(json.dumps({"stream": "S", "seq": 0, **reply}).encode())
+
+    resource = connect()
+    await resource.claim(token(1), "n1")
+    nats.api("DELETE")  # A subscriber replies in the stream's place.
+    async with await pytest.importorskip("nats").connect(f"nats://127.0.0.1:{nats.port}") as stream:
+        await stream.subscribe("credits.>", cb=answer)
+        await stream.flush()
+        assert await status(resource, attempt("a")) is AttemptStatus.NOT_ATTEMPTED
+    nats.stream()
+    assert await status(resource, attempt("a")) is AttemptStatus.SUCCEEDED
+
+
 async def test_an_unsuitable_stream_is_reported(nats, connect):
     resource = connect()
     nats.stream(retention="workqueue")
