@@ -1,7 +1,7 @@
 """A Redis or Valkey server as a resource. One atomic script checks the fence, deduplicates and applies.
 
-It is ``fenced`` with ``appendonly yes`` and ``appendfsync always``. Otherwise a crash can lose acknowledged writes,
-including the fence, and it reports ``keyed``.
+It is ``fenced`` with ``appendonly yes`` and ``appendfsync always`` and no replicas. Otherwise a crash or a failover can
+lose acknowledged writes, including the fence, and it reports ``keyed``.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from ..common.outcomes import (
     waits,
 )
 from ..common.payload_template import NotBindable
+from ..common.tls import ClientTls
 from . import script as script
 from .connection import RedisConnection
 from .effect import RedisEffect, Template, result_json
@@ -43,7 +44,7 @@ class RedisResource(LedgerAdapter):
     """A resource of kind ``redis``. :class:`.settings.Settings` describes the arguments.
 
     A possibly applied operation is not retried after three quarters of ``forget_after_ns``. The guarantee follows the
-    server's settings, which are read at every connection and claim.
+    server's settings, which are read at every connection and claim, and its replicas, which every batch reports.
     """
 
     kind = "redis"
@@ -62,12 +63,15 @@ class RedisResource(LedgerAdapter):
         batch_limit: int = 128,
         forget_after_ns: int = 0,
         assume_durable: bool = False,
+        assume_no_failover: bool = False,
+        tls: ClientTls | None = None,
         connect_ns: int = 3_000_000_000,
         answer_ns: int = 5_000_000_000,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         super().__init__(name, effects, cluster_id, batch_limit, time_ns)
         self._forget_after_ns = forget_after_ns
+        self._assume_no_failover = assume_no_failover
         self.dedupes_by_place = forget_after_ns > 0
         prefix = script.key_prefix(name)
         self._keys = [prefix + key for key in script.KEYS]
@@ -77,7 +81,13 @@ class RedisResource(LedgerAdapter):
         undo = sorted({needed for each in self._templates.values() for needed in each.undo_commands})
         probes = [(command, f"{prefix}probe", *rest) for command, *rest in map(str.split, undo)]
         self._connection = RedisConnection(
-            name, url, connect_ns=connect_ns, answer_ns=answer_ns, assume_durable=assume_durable, undo_probes=probes
+            name,
+            url,
+            connect_ns=connect_ns,
+            answer_ns=answer_ns,
+            assume_durable=assume_durable,
+            undo_probes=probes,
+            tls=tls,
         )
         self._lock = asyncio.Lock()
         self._warned = ""
@@ -86,6 +96,11 @@ class RedisResource(LedgerAdapter):
     def guarantee_reason(self) -> str:
         if self._forget_after_ns:
             return "operations are forgotten after a while (forget_after)"
+        if self._connection.replicated and not (self._assume_no_failover or self._connection.shortfall):
+            return (
+                "the server is replicated, and a failover can lose acknowledged effects and the fence; if no replica "
+                "is ever promoted, set assume_no_failover = true"
+            )
         return self._connection.shortfall
 
     # -- the port ------------------------------------------------------------------------------------
@@ -101,14 +116,6 @@ class RedisResource(LedgerAdapter):
         reason = self.guarantee_reason
         if reason and reason != self._warned:
             _log.warning("keyed, not fenced", resource=self.name, server=self._connection.place, reason=reason)
-        if self._connection.replicas and not reason and self._warned != "replicas":
-            _log.warning(
-                "a failover to a replica may take back acknowledged effects, and the fence",
-                resource=self.name,
-                server=self._connection.place,
-                replicas=self._connection.replicas,
-            )
-            reason = "replicas"
         self._warned = reason
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
@@ -139,6 +146,8 @@ class RedisResource(LedgerAdapter):
 
     async def _read_fence(self) -> StoredFence | None:
         async with self._lock:
+            await self._connection.open(examine=True)  # An idle resource has no other occasion to notice a change.
+            self._warn()
             return self._stored(*await self._connection.act("HMGET", self._keys[0], "cluster", "token", "holder"))
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
@@ -185,7 +194,9 @@ class RedisResource(LedgerAdapter):
             str((now_ns - self._forget_after_ns) // 1_000_000) if self._forget_after_ns else "",
             b"" if attempts is None else script.pack(attempts),
         ]
-        code, *fence, answers = await self._connection.evaluate(script.SCRIPT, self._keys, words)
+        code, *fence, answers, replication = await self._connection.evaluate(script.SCRIPT, self._keys, words)
+        self._connection.note_replication(replication)
+        self._warn()
         stored = self._stored(*fence)
         if code != script.PASSED:
             log_refusal(self.name, code.decode(), token, len(attempts or ()))

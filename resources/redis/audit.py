@@ -6,10 +6,12 @@ from typing import Any
 
 from ...raft.core.errors import CheckFailed
 from ..common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
+from ..common.tls import ClientTls
+from .connection import pool_of
 from .script import KEYS, key_prefix, token_of, unpack
 
 
-async def read_ledger(url: str, resource: str) -> Ledger:
+async def read_ledger(url: str, resource: str, tls: ClientTls | None = None) -> Ledger:
     """Everything that the server holds about ``resource``, read in one step; nothing is written.
 
     Raises :class:`CheckFailed` if the server cannot be read.
@@ -19,7 +21,8 @@ async def read_ledger(url: str, resource: str) -> Ledger:
 
     fence, operations, _, claims, refusals, *_ = (key_prefix(resource) + key for key in KEYS)
     try:
-        async with Redis.from_url(url, socket_timeout=60) as server, server.pipeline(transaction=True) as pipe:
+        pool = await pool_of(url, tls, socket_timeout=60)
+        async with Redis.from_pool(pool) as server, server.pipeline(transaction=True) as pipe:
             pipe.hmget(fence, "cluster", "token", "holder")
             pipe.lrange(claims, 0, -1)
             pipe.hgetall(operations)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections.abc import Sequence
 from functools import cache
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ..common.errors import library, unavailable
 from ..common.server_url import place_of
+from ..common.tls import ClientTls
 
 
 class RedisConnection:
@@ -25,9 +27,11 @@ class RedisConnection:
         answer_ns: int,
         assume_durable: bool,
         undo_probes: Sequence[Sequence[str]],
+        tls: ClientTls | None = None,
     ) -> None:
         self._name = name
         self._url = url
+        self._tls = tls
         self._connect_s = connect_ns / 1e9
         self._answer_s = answer_ns / 1e9
         self._assume_durable = assume_durable
@@ -37,13 +41,14 @@ class RedisConnection:
         """Where the server is, without the password."""
         self.shortfall = "the server has not been asked yet"
         """Why this server may lose an acknowledged write or apply half an effect; empty if it cannot."""
-        self.replicas = 0
+        self.replicated = False
+        """The server has replicas, or has had one lately."""
 
     async def open(self, *, examine: bool = False) -> None:
         """Connect if necessary. The server's settings are read then, or with ``examine``."""
         try:
             if self._connection is None:
-                self._connection, examine = self._make(), True
+                self._connection, examine = await self._make(), True
                 async with asyncio.timeout(self._connect_s):
                     await self._connection.connect()
             if examine:
@@ -52,15 +57,15 @@ class RedisConnection:
             await self.drop()
             raise self._translate(error, "cannot be reached", Outcome.RETRY) from error
 
-    def _make(self) -> Any:
+    async def _make(self) -> Any:
         library(self._name, "redis", "redis")
-        from redis.asyncio import ConnectionPool
         from redis.asyncio.retry import Retry
         from redis.backoff import NoBackoff
 
         try:
-            pool: Any = ConnectionPool.from_url(
+            pool = await pool_of(
                 self._url,
+                self._tls,
                 retry=Retry(NoBackoff(), 0),
                 socket_connect_timeout=self._connect_s,
                 socket_timeout=None,
@@ -77,7 +82,12 @@ class RedisConnection:
 
     async def examine(self) -> None:
         """Check the server's role and durability, and set ``shortfall``."""
-        info = await self._info()
+        info = _fields(await self.call("INFO"))
+        if "sentinel" in (info.get("redis_mode"), info.get("server_mode")):
+            raise ConfigurationError(
+                f"resource {self._name!r}: {self.place} is a Sentinel, which is not supported",
+                next_step="name the primary in its url, by an address that follows a failover",
+            )
         if info.get("role") != "master":
             raise unavailable(
                 self._name, f"{self.place} is a replica and does not accept writes", "name the primary in its url"
@@ -87,13 +97,13 @@ class RedisConnection:
                 f"resource {self._name!r}: {self.place} is a node of a Redis Cluster, which is not supported",
                 next_step="use a separate server for fenced data",
             )
-        self.replicas = int(info.get("connected_slaves", "0"))
+        self.replicated = _is_replicated(info)
         self.shortfall = await self._shortfall(info) or await self._cannot_undo()
 
-    async def _info(self) -> dict[str, str]:
-        text = (await self.call("INFO")).decode(errors="replace")
-        lines = (line.partition(":") for line in text.splitlines() if ":" in line)
-        return {key: value for key, _, value in lines}
+    def note_replication(self, info: bytes) -> None:
+        """Takes the reply to ``INFO replication``, which is empty if the server denied it."""
+        if info:
+            self.replicated = _is_replicated(_fields(info))
 
     async def _cannot_undo(self) -> str:
         from redis.exceptions import NoPermissionError, ResponseError
@@ -198,6 +208,34 @@ class RedisConnection:
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.disconnect(nowait=True)
+
+
+async def pool_of(url: str, tls: ClientTls | None, **options: Any) -> Any:
+    """The driver's pool for a Redis or Valkey URL. Raises ValueError, which may quote the URL."""
+    from redis.asyncio import ConnectionPool, SSLConnection
+
+    pool = ConnectionPool.from_url(re.sub("^valkey(?=s?://)", "redis", url), **options)
+    if tls is not None and tls.configured:
+        context = await tls.context()
+
+        class OwnContext(SSLConnection):
+            """The driver's options could only add an authority to the system's, not replace them."""
+
+            def _connection_arguments(self) -> Any:
+                return {"host": self.host, "port": self.port, "ssl": context}
+
+        pool.connection_class = OwnContext
+    return pool
+
+
+def _fields(info: bytes) -> dict[str, str]:
+    lines = (line.partition(":") for line in info.decode(errors="replace").splitlines() if ":" in line)
+    return {key: value for key, _, value in lines}
+
+
+def _is_replicated(info: dict[str, str]) -> bool:
+    """A replica that is cut off is the most likely to be promoted. The server keeps a backlog for it for a while."""
+    return info.get("connected_slaves", "0") != "0" or info.get("repl_backlog_active") == "1"
 
 
 def _is_answer(error: BaseException) -> bool:

@@ -89,7 +89,10 @@ local RESULT_BYTES_MAX = 65536
 -- 1. Cluster, then fence: before anything else, because a stale leader must hear that it is stale.
 local stored = redis.call('HMGET', fence, 'cluster', 'token', 'holder', 'partial')
 local function answer(code, outcomes)
-  return {code, stored[1] or '', stored[2] or '', stored[3] or '', outcomes or {}}
+  -- A replica can join at any time, and lowers the guarantee.
+  local replication = redis.pcall('INFO', 'replication')
+  if type(replication) ~= 'string' then replication = '' end
+  return {code, stored[1] or '', stored[2] or '', stored[3] or '', outcomes or {}, replication}
 end
 local function refuse(code, reason)
   local ids = {}

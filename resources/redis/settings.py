@@ -10,19 +10,20 @@ from ...raft.ports import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.settings import BOOL, DURATION, PAUSE, count, setting
 from ..common.shared_settings import ServerSettings
+from ..common.tls import ClientTls, TlsSettings
 from .adapter import RedisResource
 from .audit import read_ledger
 from .effect import RedisEffect, Template
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(ServerSettings):
+class Settings(ServerSettings, TlsSettings):
     kind = RedisResource.kind
     effect_type = RedisEffect
     guarantee = Guarantee.KEYED  # The adapter reports fenced once it has seen that the server syncs every write.
     compared = ("forget_after_ns", "assume_durable")
     library = "redis"
-    schemes = ("redis", "rediss", "unix")
+    schemes = ("redis", "rediss", "valkey", "valkeys", "unix")
     example_url = "redis://host:6379/0"
 
     batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=128)
@@ -35,6 +36,9 @@ class Settings(ServerSettings):
     assume_durable: bool = setting(
         "assume_durable", BOOL, "assume that the server syncs every write when CONFIG GET is denied", default=False
     )
+    assume_no_failover: bool = setting(
+        "assume_no_failover", BOOL, "assume that no replica of the server is ever promoted", default=False
+    )
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
@@ -46,6 +50,8 @@ class Settings(ServerSettings):
             batch_limit=self.batch_limit,
             forget_after_ns=self.forget_after_ns,
             assume_durable=self.assume_durable,
+            assume_no_failover=self.assume_no_failover,
+            tls=self._tls(environment),
             connect_ns=self.connect_timeout_ns,
             answer_ns=self.answer_timeout_ns,
         )
@@ -54,4 +60,7 @@ class Settings(ServerSettings):
         return Template(self.name, name, effect.commands)
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(self.address(environment), self.name)
+        return await read_ledger(self.address(environment), self.name, self._tls(environment))
+
+    def _tls(self, environment: Mapping[str, str]) -> ClientTls:
+        return self.client_tls(self.name, encrypted=self.address(environment).startswith(("rediss:", "valkeys:")))

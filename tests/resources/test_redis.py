@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,6 +16,7 @@ from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.redis.adapter import RedisEffect, RedisResource
+from fencepost.resources.redis.settings import Settings
 
 from ..servers.cutting import way_to
 from ..servers.program import running
@@ -170,6 +172,44 @@ async def test_integer_replies_are_exact(redis, number):
     effects = {"credit": [["INCRBY", "n", "{n}"], ["HINCRBY", "h", "f", "{n}"]]}
     outcomes = await run(redis, effects, *[attempt_of({"n": number})] * 2)
     assert [each.result for each in outcomes] == [b'{"replies":[%d,%d]}' % (number, number)] * 2
+
+
+@pytest.mark.parametrize("assumed", [False, True])
+async def test_a_replica_that_joins_after_the_claim_lowers_the_guarantee(own_server, assumed):
+    busy, idle = (RedisSubject(own_server).node(name, assume_no_failover=assumed) for name in ("ledger", "mail"))
+    async with closing(busy), closing(idle):
+        for resource in (busy, idle):
+            await resource.claim(token(1), "n1")
+            assert resource.guarantee is Guarantee.FENCED
+        # This is how a replica introduces itself. That it then loses its connection must change nothing.
+        with socket.create_connection(("127.0.0.1", own_server.port), 30) as replica:
+            own_server.call("CONFIG", "SET", "repl-diskless-sync-delay", "0")
+            replica.sendall(b"PSYNC ? -1\r\n")
+            assert replica.recv(100)
+        own_server.call("CLIENT", "KILL", "TYPE", "replica")
+        with capture_logs() as logs:
+            await busy.execute(token(1), "n1", [attempt("a")])
+            await idle.fence()
+    assert {busy.guarantee, idle.guarantee} == {Guarantee.FENCED if assumed else Guarantee.KEYED}
+    assert ["failover" in each["reason"] for each in logs] == ([] if assumed else [True, True])
+
+
+async def test_a_sentinel_is_named_as_such():
+    class Sentinel(RedisServer):
+        def command(self):
+            (self.folder / "sentinel.conf").write_text(f"bind 127.0.0.1\nport {self.port}\ndir {self.folder}\n")
+            return [super().command()[0], str(self.folder / "sentinel.conf"), "--sentinel"]
+
+    with running(Sentinel) as server, pytest.raises(ConfigurationError, match="is a Sentinel"):
+        await RedisSubject(server).node().open()
+
+
+async def test_a_valkey_url_is_a_redis_url(redis):
+    settings = Settings(name="ledger", url_env="URL")
+    environment = {"URL": redis.url.replace("redis://", "valkey://")}
+    async with closing(settings.make("cluster", environment)) as resource:
+        await resource.claim(token(1), "n1")
+    assert [each.holder for each in (await settings.read_ledger(environment)).fences] == ["n1"]
 
 
 async def test_a_replica_takes_no_claim(own_server: RedisServer) -> None:
