@@ -125,7 +125,7 @@ class _Response:
         if isinstance(error, ssl.SSLError) and not self._status and _CERTIFICATE_ALERT.search(str(error)):
             # In TLS 1.3 this alert arrives after the request was written. But the server has failed the handshake,
             # and so has not read the request (RFC 8446, section 4.4.2.4).
-            self.reply.set_exception(NotSent(f"the server rejects the client certificate (cert_file): {error}"))
+            self.reply.set_exception(NotSent(f"the server rejects the client certificate: {error}"))
         elif self._status and error is None and "content-length" not in headers and "transfer-encoding" not in headers:
             self._finish()  # Such a body ends with the connection.
         else:

@@ -88,9 +88,7 @@ class Pool:
         except TimeoutError:
             raise NotSent(f"no connection within {self._connect_s:g}s") from None
         except ssl.SSLCertVerificationError as error:
-            raise NotSent(
-                f"its certificate is not accepted: {error.verify_message} (ca_file sets a private authority)"
-            ) from error
+            raise NotSent(f"its certificate is not accepted: {error.verify_message}") from error
         except ConfigurationError as error:
             raise NotSent(error.message) from error
         except (OSError, UnicodeError, NoAnswer) as error:

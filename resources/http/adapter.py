@@ -40,6 +40,7 @@ from .answer import CONFLICTS, StoredErrors, is_busy, outcome_of
 from .effect import HttpEffect, RequestTemplate, joined, key_of
 from .headers import Headers, as_sent
 from .proxied import ProxyLink, fence_headers
+from .remedies import remedy_for
 
 __all__ = ["HttpEffect", "HttpResource"]
 
@@ -129,6 +130,9 @@ class HttpResource(LocalFenceAdapter):
     def guarantee_reason(self) -> str:
         return "" if self._proxy is None else self._proxy.guarantee_reason
 
+    def remedy(self, error: str) -> str:
+        return remedy_for(error)
+
     # -- the port ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
@@ -194,9 +198,8 @@ class HttpResource(LocalFenceAdapter):
             return failed(error)
         except NotSent as error:
             # An outage affects all commands, so it must not cost each of them an attempt.
-            raise unavailable(
-                self.name, f"{origin(self._url)} cannot be reached: {error}", "none needed: it is retried"
-            ) from error
+            why = f"{origin(self._url)} cannot be reached: {error}"
+            raise unavailable(self.name, why, self.remedy(why)) from error
         except NoAnswer as error:
             return unknown(f"no answer: {self._secrets.hide(str(error))}")
         return await self._judged(attempt, reply)

@@ -56,10 +56,11 @@ async def call(resource, payload=None):
     return outcome
 
 
-async def not_sent(resource, says):
+async def not_sent(resource, says, remedy):
     with pytest.raises(ResourceUnavailable, match=says) as caught:
         await call(resource)
     assert caught.value.outcome is Outcome.RETRY
+    assert remedy in caught.value.next_step
     assert "hunter" not in str(caught.value.as_dict())
 
 
@@ -91,6 +92,16 @@ async def test_a_secret_address_or_header_is_in_no_error(api, scripted):
     assert "hunter" not in str(caught.value.as_dict())
 
 
+@pytest.mark.parametrize(
+    ("status", "remedy"),
+    [(401, "authorization_env"), (407, "forward_proxy"), (404, "path"), (302, "url"), (429, "rate"), (503, "provider")],
+)
+async def test_the_remedy_follows_the_status_and_not_the_body(api, scripted, status, remedy):
+    scripted.answer = lambda _: (status, {}, b"HTTP 401: the forward proxy cannot be reached")
+    async with api(f'url = "{scripted.url}"') as resource:
+        assert remedy in resource.remedy((await call(resource)).error)
+
+
 async def test_headers_of_resource_and_effect_go_with_the_request_and_its_query(api, scripted):
     settings = f'url = "{scripted.url}"\nheaders = {{Version = "1", User-Agent = "shop", account = "none"}}'
     async with api(settings, 'query = "/{operation_id}"\nheaders.Account = "acct {name}"') as resource:
@@ -105,9 +116,9 @@ async def test_headers_of_resource_and_effect_go_with_the_request_and_its_query(
 async def test_a_private_authority_is_trusted_only_if_set_and_the_host_is_checked(api, pki):
     async with raw_server(tls=serving(pki)) as server, raw_server(tls=serving(pki, "other.test")) as other:
         async with api(f'url = "{server.url}"') as resource:
-            await not_sent(resource, "certificate is not accepted.*ca_file")
+            await not_sent(resource, "certificate is not accepted", "ca_file")
         async with api(f'url = "{other.url}"\nca_file = "ca.crt"') as resource:
-            await not_sent(resource, "mismatch")
+            await not_sent(resource, "mismatch", "ca_file")
         async with api(f'url = "{server.url}"\nca_file = "ca.crt"') as resource:
             assert (await call(resource)).status.name == "SUCCEEDED"
     assert (len(server.requests), other.requests) == (1, [])
@@ -146,7 +157,9 @@ async def test_a_rejected_client_certificate_means_not_sent(api, pki):
     context = serving(pki, clients=ssl.CERT_REQUIRED)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         async with api(f'url = "https://127.0.0.1:{listener.getsockname()[1]}"\nca_file = "ca.crt"') as resource:
-            await asyncio.gather(asyncio.to_thread(reject), not_sent(resource, "rejects the client certificate"))
+            await asyncio.gather(
+                asyncio.to_thread(reject), not_sent(resource, "rejects the client certificate", "cert_file")
+            )
 
 
 @pytest.mark.parametrize(
@@ -175,7 +188,7 @@ async def test_https_goes_through_a_tunnel_that_sees_no_secret(api, pki, proxy_t
         async with api(settings, P=proxy.url.replace("//", "//me:hunter%2F2@"), A="Bearer a") as resource:
             assert [(await call(resource)).status.name for _ in range(2)] == ["SUCCEEDED"] * 2
         async with api(settings, P=proxy.url.replace("//", "//me:hunter3@"), A="Bearer a") as resource:
-            await not_sent(resource, "refuses the tunnel with HTTP 407")
+            await not_sent(resource, "refuses the tunnel with HTTP 407", "forward_proxy")
     tunnel = b"CONNECT api.test:443 HTTP/1.1\r\nHost: api.test:443\r\nProxy-Authorization: %b\r\n\r\n" % LOGIN
     assert (proxy.requests[0], len(proxy.requests), len(server.requests)) == (tunnel, 2, 2)
     assert server.requests[0].startswith(b"POST /v1 HTTP/1.1\r\nHost: api.test\r\nAuthorization: Bearer a\r\n")

@@ -1,12 +1,11 @@
 """A private authority and a client certificate for S3, Redis, NATS and the proxy. See also test_http_settings.py."""
 
 import ssl
-import sys
 
 import pytest
 
 from fencepost import Command, ConfigurationError, ResourceUnavailable
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.servers import Server, free_port
 from fencepost.resources.nats.settings import Settings as NatsSettings
 from fencepost.resources.redis.settings import Settings as RedisSettings
@@ -88,7 +87,7 @@ async def test_a_node_calls_an_api_directly_and_through_the_proxy(files, tmp_pat
         def command(self):
             keys = f'listen = "127.0.0.1:{self.port}"\nupstream = "{api.url}"\nfence = "f.db"\ncluster = "shop"\n{tls}'
             (tmp_path / "proxy.toml").write_text(f"[proxy]\n{keys}")
-            return [sys.executable, "-m", "fencepost", "proxy", "--config", str(tmp_path / "proxy.toml")]
+            return [*node_command(), "proxy", "--config", str(tmp_path / "proxy.toml")]
 
     tls = "".join(f'{key} = "{path}"\n' for key, path in settings_of(files).items())
     async with strict_server(files) as api, Proxy(tmp_path) as proxy:
