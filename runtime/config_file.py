@@ -27,6 +27,7 @@ from ..resources.common.settings import (
     settings_of,
 )
 from ..resources.registry import calling, find_kind
+from ..transport.address import is_wildcard
 from .config import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration
 from .sources.settings import read_sources
 
@@ -145,6 +146,8 @@ def _read_peers(document: Document, node: NodeSection | None) -> dict[str, str]:
     if node is not None and node.http in (node.peer, node.client):
         where = "node.peer" if node.http == node.peer else "node.client"
         document.problem(["node", "http"], f"the same address as {where}, {node.http}")
+    if node is not None and is_wildcard(node.advertise):
+        document.problem(["node", "advertise"], f"the other nodes cannot dial {node.advertise}")
     for name, value in document.table(document.root, ["peers"]).items():
         path = ["peers", name]
         try:

@@ -13,12 +13,11 @@ from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ..app import Session, subcommand
 from ..output import token_text
-from .cluster_view import STATUS_TIMEOUT_S, is_ready, require_answer, require_leader, statuses
+from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
 from .completers import member_names
 from .member import SILENT_S, is_responsive, members_of
 
 LAG_ENTRIES_MAX = 10_000
-"""The lag at which a follower still counts as ready, as in ``/readyz``."""
 
 _COLUMNS = ("what=name", "ok", "found")
 
@@ -66,13 +65,12 @@ def live(session: Session) -> None:
 )
 def ready(session: Session) -> None:
     answers = session.run(statuses, timeout_s=STATUS_TIMEOUT_S)
-    leader = require_leader(answers)
-    rows = [_row("leader", leader.confirmed, str(leader))]
-    for name, resource in sorted(leader.resources(answers).items()):
-        state = f"{resource.activation}: {resource.last_error}".removesuffix(": ")
-        rows.append(
-            _row(f"resource {name}", is_ready(resource), state + ("" if resource.required else " (not required)"))
-        )
+    checks = require_leader(answers).readiness(answers)
+    rows = [
+        _row(name.replace(".", " ", 1), check.ok, check.detail)
+        for name, check in sorted(checks.items())
+        if not check.ok or name.startswith(("leader", "resource."))
+    ]
     _show(session, "ready", rows, "not ready", "fencepost wait --for ready")
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from ...raft.api.method import R
-from ...raft.api.status import GetStatus, ResourceStatus, Status
+from ...raft.api.status import Check, GetStatus, Status, resource_check
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
 from ...transport.client.api import Client
 
@@ -31,8 +31,19 @@ class LeaderView(Struct):
     def __str__(self) -> str:
         return f"{self.node} in term {self.term}, {'confirmed' if self.confirmed else 'unconfirmed'}"
 
-    def resources(self, answers: Answers) -> dict[str, ResourceStatus]:
-        return next((each.resources for each in reached(answers) if each.node_id == self.node), {})
+    def readiness(self, answers: Answers) -> dict[str, Check]:
+        """The leader's own checks, which decide whether the cluster is ready. ``leader`` is as the answers show it."""
+        own = next((each for each in reached(answers) if each.node_id == self.node), None)
+        checks = {} if own is None else own.readiness or _checks_of_old_node(own)
+        return {**checks, "leader": Check(self.confirmed, str(self))}
+
+
+def _checks_of_old_node(status: Status) -> dict[str, Check]:
+    """Nodes before version 0.3.0 do not send their checks."""
+    return {
+        f"resource.{name}": resource_check(each.activation, each.last_error, required=each.required, leads=True)
+        for name, each in status.resources.items()
+    }
 
 
 async def statuses(client: Client, timeout_s: float | None = None) -> Answers:
@@ -62,10 +73,6 @@ def part_of(status: Status, newest: Status) -> str:
     if status.node_id in newest.learners:
         return "learner"
     return "" if status.node_id in members_in(newest) else "no member"
-
-
-def is_ready(resource: ResourceStatus) -> bool:
-    return resource.activation == "active" or not resource.required
 
 
 def leader_of(answers: Answers) -> LeaderView | None:

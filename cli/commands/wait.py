@@ -15,7 +15,7 @@ from ...raft.outbox.operation import TERMINAL, OperationState
 from ...resources.common.settings import did_you_mean
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, subcommand
-from .cluster_view import STATUS_TIMEOUT_S, best_informed, is_ready, part_of, reached, require_leader, statuses
+from .cluster_view import STATUS_TIMEOUT_S, best_informed, part_of, reached, require_leader, statuses
 from .member import is_responsive, members_of
 
 POLL_S = 0.1
@@ -98,13 +98,18 @@ def parse_condition(text: str) -> Probe:
 async def _leader(client: Client, *, ready: bool) -> tuple[bool, str]:
     answers = await statuses(client, STATUS_TIMEOUT_S)
     leader = require_leader(answers)
-    resources = leader.resources(answers)
     if not ready or not leader.confirmed:
         return leader.confirmed, f"leader {leader}"
-    waiting = [name for name in resources if not is_ready(resources[name])]
-    why = {name: f" ({error})" for name in waiting if (error := resources[name].last_error)}
-    states = ", ".join(f"{name}:{resources[name].activation}{why.get(name, '')}" for name in waiting or resources)
-    return not waiting, f"leader {leader.node} in term {leader.term}; {states or 'no resources'}"
+    checks = leader.readiness(answers)
+    failed = [name for name, check in checks.items() if not check.ok]
+    shown = failed or [name for name in checks if name.startswith("resource.")]
+    states = ", ".join(_check_text(name, checks[name].detail) for name in shown)
+    return not failed, f"leader {leader.node} in term {leader.term}; {states or 'no resources'}"
+
+
+def _check_text(name: str, detail: str) -> str:
+    state, _, error = detail.partition(": ")
+    return f"{name.removeprefix('resource.')}:{state}" + (f" ({error})" if error else "")
 
 
 async def _applied(client: Client, index: int) -> tuple[bool, str]:

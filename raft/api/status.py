@@ -162,6 +162,12 @@ class Check(Struct):
     detail: str
 
 
+def resource_check(activation: str, last_error: str, *, required: bool, leads: bool) -> Check:
+    """A leader is not ready until every required resource is active."""
+    detail = f"{activation}: {last_error}" if last_error else activation
+    return Check(activation == "active" or not (required and leads), detail if required else f"{detail} (not required)")
+
+
 class Status(QueryReply, kw_only=True):
     """One node's view. `leader` is empty if it knows none, and `confirmed` means that it holds the leader's lease.
     `undefined` counts the commands that wait for a resource that this node lacks."""

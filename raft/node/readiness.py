@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..api.status import Check
+from ..api.status import Check, resource_check
 from ..core.events import Role
 from .loop import RaftLoop
 
@@ -26,9 +26,9 @@ def readiness(
     }
     leads = loop.raft.role is Role.LEADER
     for name, each in resources.items():
-        detail = f"{each['activation']}: {each['last_error']}".removesuffix(": ")
-        waits = leads and each["required"] and each["activation"] != "active"
-        checks[f"resource.{name}"] = Check(not waits, detail if each["required"] else f"{detail} (not required)")
+        checks[f"resource.{name}"] = resource_check(
+            each["activation"], each["last_error"], required=each["required"], leads=leads
+        )
     return checks
 
 

@@ -44,6 +44,15 @@ def test_ready_needs_a_confirmed_leader(trio: Cluster, leaderless: Cluster) -> N
     assert (code, found["leader"]) == (8, (False, "n2 in term 1, unconfirmed"))
 
 
+def test_a_leader_that_is_stopping_is_not_ready(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        cluster.do(cluster.nodes["n1"].service.stop_admitting)
+        code, found = rows(cluster, "ready")
+        assert (code, found["admitting"]) == (8, (False, "stopping"))
+        waited = run("wait", "--for", "ready", "--timeout", "300ms", "--endpoints", cluster.endpoints)
+        assert waited.exit_code == 8
+
+
 def test_ready_needs_the_required_resources_only(tmp_path: Path) -> None:
     broken = LEDGER.replace("ledger.db", "missing/ledger.db")
     optional = broken.replace("resources.ledger", "resources.extra") + "required = false\n"
@@ -54,6 +63,8 @@ def test_ready_needs_the_required_resources_only(tmp_path: Path) -> None:
         assert re.fullmatch(r"fencing: .*missing.* \(not required\)", found["resource extra"][1])
         error = error_of(run("check", "ready", "--endpoints", cluster.endpoints, "-o", "json"))
         assert (error["code"], error["message"]) == ("CHECK_FAILED", "not ready: resource ledger")
+        cluster.tap.rewrite["status"] = lambda each: {key: each[key] for key in each if key != "readiness"}
+        assert rows(cluster, "ready") == (code, found), "an older node does not send its checks"
         code, found = rows(cluster, "fences")
         assert (code, found["ledger"][0], "missing" in found["ledger"][1]) == (8, False, True)
 

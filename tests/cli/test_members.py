@@ -44,6 +44,11 @@ def configuration(cluster: Cluster) -> dict[str, Any]:
 # -- list -------------------------------------------------------------------------------------------
 
 
+def test_list_does_not_count_a_voter_that_is_gone_as_spare(degraded: Cluster) -> None:
+    last_line = run(*at(degraded, "member", "list")).stdout.splitlines()[-1]
+    assert last_line == "3 voters, a majority is 2; n3 does not answer: none may be lost"
+
+
 def test_list_says_who_is_there_and_how_far(own: Cluster) -> None:
     run(*at(own, "member", "add", "n4", own.peers["n4"], "--learner"))
     last, peers = own.settle(), own.peers

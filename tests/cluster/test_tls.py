@@ -137,6 +137,7 @@ async def test_a_cluster_grows_replaces_its_authority_and_is_restored(make_clust
     shown = await command(cluster, "status")
     assert "TLS: required" in shown
     assert "n2: its certificate expires in 20.0 days" in shown
+    assert "this client: its certificate expires in 20.0 days" in shown
 
     await command(cluster, f"snapshot save {folder}/saved")
     await cluster.stop()
