@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
 from urllib.parse import quote_from_bytes
 
-from msgspec import UNSET, Meta, Raw, Struct, field
+from msgspec import UNSET, Meta, Raw, Struct, ValidationError, convert, field
 from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
@@ -20,6 +21,7 @@ from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, T
 from ...raft.outbox import codec
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.ports import Answer, Wait
+from ...raft.times import moment_ns
 from ...transport.http_messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id
 from .operations import (
@@ -47,6 +49,8 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
 Time = Annotated[datetime, Meta(tz=True)]
+QueryTime = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
+"""A string, because the lenient decoding of a query would take "null" or any number for a time."""
 
 
 class Submission(Input, frozen=True):
@@ -109,8 +113,8 @@ class ListQuery(ReadQuery, frozen=True):
     lane: str | None = None
     search: Annotated[str, Meta(description="A part of the id.")] | None = None
     error: Annotated[str, Meta(description="A part of the error, in any letter case.")] | None = None
-    since: Annotated[Time, Meta(description="Submitted at this time or later.")] | None = None
-    until: Annotated[Time, Meta(description="Submitted before this time.")] | None = None
+    since: Annotated[QueryTime, Meta(description="Submitted at this time or later.")] | None = None
+    until: Annotated[QueryTime, Meta(description="Submitted before this time.")] | None = None
     order: Literal["oldest", "newest"] = "oldest"
     limit: Annotated[int, Meta(ge=1, le=api.LIST_LIMIT_MAX)] = 100
     cursor: Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")] | None = None
@@ -256,12 +260,21 @@ def _failed_line(number: int, error: FencepostError, **more: str) -> dict[str, A
 async def list_commands(call: Call) -> Any:
     """List commands."""
     query = call.query
-    times = {"since_ns": _time_ns(query.since), "until_ns": _time_ns(query.until) or None}
+    times = {"since_ns": _query_time_ns(query.since), "until_ns": _query_time_ns(query.until) or None}
     named = {"state": None, "states": query.state, "after_index": query.cursor, **times}
     request = api.ListCommands.parse(await call.parameters() | named)
     page = await call.session.ask(request)
     cursor = str(page.next_after) if page.next_after else None
     return CommandList([row for row in page.commands if request.matches(row)], cursor, read=page.read)
+
+
+def _query_time_ns(text: str | None) -> int:
+    # The + of an offset arrives as a space unless the caller escaped it.
+    given = re.sub(r" (?=\d\d:\d\d$)", "+", text or "")
+    try:
+        return 0 if text is None else moment_ns(convert(given, Time), 0)
+    except ValidationError:
+        raise CommandInvalid(f"{text!r:.60} is not a time such as 2026-01-31T12:00:00Z") from None
 
 
 async def get_command(call: Call) -> Any:

@@ -212,7 +212,9 @@ async def test_commands_are_listed_by_time_and_error(http):
 
     assert await ids(error="check CONSTRAINT") == ["refused"]
     assert await ids(since="2001-01-01T00:00:00+02:00", until="2099-01-01T00:00:00Z") == ["paid", "refused"]
-    assert await ids(since="2099-01-01T00:00:00Z") == await ids(until="2001-01-01T00:00:00Z") == []
+    assert await ids(since="2099-01-01T00:00:00Z") == await ids(until="2001-01-01T00:00:00 02:00") == []
+    for wrong in ("null", "5", "2001-01-01T00:00:00"):
+        assert (await http.get("v1/commands", params={"until": wrong})).status_code == 400
 
 
 async def test_events_resume_after_any_id(http):
