@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, NamedTuple,
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ..core.errors import CommandInvalid, FrameInvalid
+from ..core.errors import CommandInvalid, FrameInvalid, Outcome
 from ..core.token import FencingToken
 from ..principal import OPERATE, Principal
 from ..values import ExactNumber
@@ -84,7 +84,8 @@ class Request(Struct, Generic[R], omit_defaults=True):
         try:
             reply: R = msgspec.convert(body, self.reply_type)
         except msgspec.ValidationError as error:
-            raise FrameInvalid(f"cannot read the reply to {self.method.name}: {error}") from error
+            outcome = Outcome.UNKNOWN if self.rule().writes else None
+            raise FrameInvalid(f"cannot read the reply to {self.method.name}: {error}", outcome=outcome) from error
         return reply
 
     def rule(self) -> Method:

@@ -221,7 +221,7 @@ class EffectsCoordinator:
             body[name] = {
                 "kind": resource.kind,
                 "guarantee": resource.guarantee.value,
-                "guarantee_reason": getattr(resource, "guarantee_reason", ""),
+                "guarantee_reason": str(getattr(resource, "guarantee_reason", "") or ""),
                 "effects": sorted(resource.effects),
                 "activation": ActivationState.FOLLOWER.value,
                 "required": self._managed[name].activation_policy.required,

@@ -7,8 +7,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from msgspec import convert
+from msgspec.structs import asdict
+
 from ..api.method import Reply, Token, serves
-from ..api.resources import Release, ReleaseResource, ResourceMode, SetMode
+from ..api.resources import Mode, Release, ReleaseResource, ResourceMode, SetMode
 from ..core.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
 from ..logs import get_logger
 from ..ports import FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
@@ -35,7 +38,7 @@ def seen_json(resource: Resource) -> dict[str, Any] | None:
     try:
         found = modal(resource)
         seen = None if found is None else found.mode_seen
-        return None if seen is None else mode_json(seen)
+        return None if seen is None else asdict(convert(mode_json(seen), Mode))
     except Exception:  # A custom resource must not break the status. `resource mode` shows its error.
         return None
 

@@ -113,8 +113,9 @@ def test_what_makes_no_sense_is_refused(parameters: dict[str, Any], error: type[
 
 def test_an_invalid_report_does_not_break_the_status() -> None:
     resource = Modal("sqlite")
-    resource.mode_seen = "junk"
-    assert seen_json(resource) is None
+    for report in ("junk", resource.mode_seen._replace(unfenced=None)):
+        resource.mode_seen = report
+        assert seen_json(resource) is None
 
 
 def any_kind_that_cannot() -> None:

@@ -10,6 +10,8 @@ import pytest
 
 import fencepost
 from fencepost import Client, Command, CommandInvalid, CommandState, SyncClient, Wait
+from fencepost.raft.api.resources import ClaimResource
+from fencepost.raft.api.status import GetStatus
 from fencepost.raft.node.admin import queries
 
 from ..cli.nodes import Cluster
@@ -96,6 +98,15 @@ async def test_a_command_takes_datetimes_and_timedeltas(client):
             Command("wrong", "ledger", "credit", **wrong)
     async with client.lead("jobs", ttl_s=MINUTE, margin_s=MINUTE / 4, timeout_s=MINUTE):
         assert (await client.call("scope.get", {"scope": "jobs"}))["ttl_s"] == 60
+
+
+def test_an_unreadable_reply_is_that_nodes_error_and_leaves_a_change_unknown(cluster):
+    cluster.tap.rewrite = {"status": lambda body: body | {"pid": "?"}, "resource.claim": lambda body: {}}
+    (error,) = cluster.client.ask_all(GetStatus()).values()
+    assert "$.pid" in error.message
+    with pytest.raises(fencepost.FencepostError) as raised:
+        cluster.client.ask(ClaimResource("ledger"))
+    assert raised.value.outcome is fencepost.Outcome.UNKNOWN
 
 
 def test_members_are_added_promoted_and_removed(cluster):

@@ -209,9 +209,12 @@ class AdminClient:
     ) -> dict[str, R | FencepostError]:
         """As :meth:`call_all`, with a typed request and typed replies."""
         bodies = await self.call_all(request.method.name, to_wire(request), timeout_s=timeout_s, discover=discover)
-        return {
-            at: body if isinstance(body, FencepostError) else request.parse_reply(body) for at, body in bodies.items()
-        }
+        for address, body in bodies.items():
+            try:
+                bodies[address] = body if isinstance(body, FencepostError) else request.parse_reply(body)
+            except FencepostError as error:
+                bodies[address] = error
+        return bodies
 
     async def backup(
         self,

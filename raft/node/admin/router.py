@@ -52,8 +52,12 @@ class CallRouter:
             if answered:
                 return
             answered = True
+            try:
+                body = to_wire(body)
+            except Exception as failure:  # A custom resource may have put anything into it.
+                error = failure
             if error is None:
-                connection.reply(request_id, to_wire(body))
+                connection.reply(request_id, body)
             else:
                 connection.reply_error(request_id, request_failure(method.name, error))
 
