@@ -17,7 +17,7 @@ from fencepost.raft.ports import FenceMode
 
 from ..cli.running import run
 from ..resources.sql_databases import lite, pg
-from ..servers.postgres import pgbouncer, postgres, postgres_server
+from ..servers.postgres import login_role, pgbouncer, postgres, postgres_server
 from ..servers.program import require
 from ..servers.redis import redis, redis_server
 from ..waiting import eventually
@@ -244,7 +244,29 @@ def test_postgres_runs_one_holders_transactions_together_and_its_successor_next(
 
 
 @endure
-def test_postgres_survives_a_race_to_install(url, postgres):
+def test_postgres_installs_in_a_schema_that_an_administrator_made(url, postgres):
+    with login_role(postgres, "holder") as own:
+        postgres.query("CREATE SCHEMA fencepost_scopes AUTHORIZATION holder; GRANT INSERT ON t TO holder")
+        commit(own, token(2))
+        with pytest.raises(StaleLeader):
+            commit(own, token(1))
+
+
+@endure
+def test_postgres_guards_in_a_database_that_publishes_all_tables(url, postgres):
+    postgres.query("CREATE PUBLICATION changes FOR ALL TABLES")
+    try:
+        commit(url, token(1))
+        commit(url, token(2))
+    finally:
+        postgres.query("DROP PUBLICATION changes")
+    assert postgres.query("SELECT log_index FROM fencepost_scopes.fence") == [(2,)]
+
+
+@endure
+@pytest.mark.parametrize("prepared", ["SELECT 1", "CREATE SCHEMA fencepost_scopes"])
+def test_postgres_survives_a_race_to_install(url, postgres, prepared):
+    postgres.query(prepared)
     with ThreadPoolExecutor() as threads, psycopg.connect(url) as first:
         guard(first, token(2))
         second = threads.submit(commit, url, token(1))
