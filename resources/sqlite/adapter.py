@@ -65,7 +65,8 @@ class SqliteResource(LedgerAdapter):
     ) -> None:
         super().__init__(name, effects, cluster_id, batch_limit, time_ns)
         self._effects = dict(effects)
-        self._statements = {effect: Statement(name, effect, definition.sql) for effect, definition in effects.items()}
+        warned: set[tuple[str, str]] = set()
+        self._statements = {effect: Statement(name, effect, each.sql, warned) for effect, each in effects.items()}
         self._connection = SqliteConnection(
             name, Path(path).absolute(), schema=schema, busy_timeout_ms=busy_timeout_ms, foreign_keys=foreign_keys
         )

@@ -232,6 +232,12 @@ def _file_system(path: Path) -> str:
     return next((types[each] for each in (path, *path.parents) if each in types), "")
 
 
+def has_wal_reset_bug(version: tuple[int, ...]) -> bool:
+    """Whether a commit that races with another connection's checkpoint can corrupt the file (sqlite.org/wal.html)."""
+    backported = (3, 44, 6) <= version < (3, 45) or (3, 50, 7) <= version < (3, 51)
+    return version < (3, 51, 3) and not backported
+
+
 def primary_code(error: BaseException) -> int:
     """SQLite's primary result code; 0 for an error that the sqlite3 module made itself."""
     return int(getattr(error, "sqlite_errorcode", 0) or 0) & 0xFF

@@ -12,11 +12,13 @@ from typing import Any
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
 from ..common.errors import unusable
+from ..common.payload_template import NotBindable
 from ..common.settings import PAUSE, SQL, setting
 from ..common.sql_values import columns_of, parameters_of, result_keys, result_of
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert
 from .tables import TABLE_PREFIX
+from .text_in_numbers import TextInNumbers
 from .values import check_stored, fit, fit_column, is_long_number
 
 _STATEMENTS = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH")
@@ -45,13 +47,14 @@ class TableMissing(Exception):
 class Statement:
     """An effect's statement, checked on one connection."""
 
-    def __init__(self, resource: str, effect: str, sql: str) -> None:
+    def __init__(self, resource: str, effect: str, sql: str, warned: set[tuple[str, str]] | None = None) -> None:
         self.resource = resource
         self.effect = effect
         self.sql = sql.removeprefix("\ufeff")
         self._names: list[str] | None = None
         self._showing_rows = ""
         """The statement extended to return the rows that it writes, if it can be."""
+        self._text = TextInNumbers(resource, effect, set() if warned is None else warned)
         self.multi: MultiInsert | None = None
         """The statement for many attempts at once, if that has the same result."""
         self.tables: frozenset[str] = frozenset()
@@ -97,6 +100,7 @@ class Statement:
                 connection.execute(f"EXPLAIN {extended}", names).close()
                 self._showing_rows = extended
                 break
+        self._text.watch(connection, authorizer.target if self._showing_rows else "", self._names)
 
     def _error(self, why: str) -> ConfigurationError:
         return unusable(self.resource, self.effect, "SQL is", why, self.sql.strip())
@@ -111,26 +115,43 @@ class Statement:
         """A row of parameters for each attempt. Raises :class:`NotBindable` if any must be executed on its own."""
         if not self._names:
             return [()] * len(attempts)
-        return list(zip(*map(fit_column, self._names, columns_of(self._names, attempts)), strict=True))
+        columns = list(map(fit_column, self._names, columns_of(self._names, attempts)))
+        if any(map(self._text.needs_rows_for_any, self._names, columns)):
+            raise NotBindable("a string may go to a numeric column")
+        return list(zip(*columns, strict=True))
 
     def run(self, connection: sqlite3.Connection, parameters: dict[str, Any]) -> bytes:
         """Run once and return the result as JSON: the row of a RETURNING, or ``{"rows": count}``."""
-        verify = self._showing_rows and any(map(is_long_number, parameters.values()))
+        verify = self._showing_rows and (
+            any(map(is_long_number, parameters.values())) or self._text.needs_rows(parameters)
+        )
         cursor = connection.execute(self._showing_rows if verify else self.sql, parameters)
         if cursor.description is None:
             return _count(connection, cursor)
         columns = [column[0] for column in cursor.description]
         with contextlib.closing(cursor):  # An open statement would keep the transaction from ending.
-            rows = cursor.fetchall()
+            rows = _fetch_leniently(connection, cursor) if verify else cursor.fetchall()
         if verify and _WRITTEN in columns:
-            del columns[columns.index(_WRITTEN) :]
+            start = columns.index(_WRITTEN)
+            columns, written = columns[:start], columns[start:]
             for name, value in parameters.items():
                 for row in rows if is_long_number(value) else ():
-                    check_stored(name, value, row[len(columns) :])
+                    check_stored(name, value, row[start:])
+            if rows:
+                self._text.inspect(parameters, written, rows[0][start:])
             if not columns:
                 return _count(connection, cursor)
         keys = result_keys(columns)
         return result_of([dict(zip(keys, row, strict=False)) for row in rows])
+
+
+def _fetch_leniently(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> list[Any]:
+    """Another program's invalid UTF-8 must not fail a command only because its row is read back."""
+    strict, connection.text_factory = connection.text_factory, lambda data: data.decode("utf-8", "surrogateescape")
+    try:
+        return cursor.fetchall()
+    finally:
+        connection.text_factory = strict
 
 
 def _count(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bytes:
@@ -152,6 +173,8 @@ class _Authorizer:
 
     def __init__(self) -> None:
         self.written: set[str] = set()
+        self.target = ""
+        """The table that the statement itself names, which SQLite asks about first."""
 
     def __call__(
         self, action: int, table: str | None, _column: str | None, database: str | None, trigger: str | None
@@ -161,6 +184,7 @@ class _Authorizer:
         if not table.lower().startswith(TABLE_PREFIX):
             if database == "main" and not table.lower().startswith("sqlite_"):
                 self.written.add(table)
+                self.target = self.target or table
             return sqlite3.SQLITE_OK
         # Guard triggers update their counters in the ledger tables.
         return sqlite3.SQLITE_OK if trigger is not None and trigger.startswith(GUARD_PREFIX) else sqlite3.SQLITE_DENY

@@ -39,6 +39,11 @@ def fit(name: str, value: Any) -> Any:
     return value
 
 
+def is_text(value: Any) -> bool:
+    """Whether this parameter stays a string even in a numeric column."""
+    return type(value) is str and _NUMBER.fullmatch(value) is None
+
+
 def is_long_number(value: Any) -> bool:
     """Whether a column of another type could round this parameter."""
     if type(value) is int:

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ...raft.core.errors import ConfigurationError, ResourceUnavailable
-from ...resources.sqlite.connection import SqliteConnection, primary_code
+from ...raft.logs import get_logger
+from ...resources.sqlite.connection import SqliteConnection, has_wal_reset_bug, primary_code
 from .table import (
     BATCH_BYTES,
     BATCH_ROWS,
@@ -37,6 +38,7 @@ from .table import (
 )
 
 T = TypeVar("T")
+_LOG = get_logger("fencepost.sources")
 
 _BUSY_TIMEOUT_MS, _CREATE_TIMEOUT_MS = 250, 5000
 _COUNT_EDIT = "BEGIN UPDATE fencepost_source SET edits = edits + 1; END;"
@@ -97,6 +99,7 @@ class SqliteTable:
         self.poll_s = poll_s
         self._fingerprint: Any = None
         self._after = 0
+        self._version_checked = False
 
     async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
         def run() -> T:
@@ -129,6 +132,15 @@ class SqliteTable:
 
         self._owner = owner
         await self._transact(work, write=True)
+        if not self._version_checked and has_wal_reset_bug(sqlite3.sqlite_version_info):
+            _LOG.warning(
+                "sqlite_wal_reset_bug",
+                source=self._name,
+                version=sqlite3.sqlite_version,
+                reason="with several writers, a rare race in this version of SQLite can corrupt the database",
+                next_step="use SQLite 3.51.3 or newer here and in the application, or a build with the fix",
+            )
+        self._version_checked = True
 
     async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
         def work(database: sqlite3.Connection) -> tuple[list[Row], bool]:

@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 
 import psycopg
 import pytest
+from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import StaleLeader, WrongCluster
 from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, scope
@@ -103,6 +104,20 @@ async def test_rows_are_found_after_a_restore_into_the_open_file(shop, table):
     shop.insert(2)
     shop.insert(3)
     assert await payloads(table) == [2, 3]
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("version", "warnings"),
+    [((3, 44, 5), 1), ((3, 44, 6), 0), ((3, 45, 1), 1), ((3, 50, 7), 0), ((3, 51, 2), 1), ((3, 51, 3), 0)],
+)
+async def test_a_version_with_the_wal_reset_bug_is_reported_once(shop, monkeypatch, version, warnings):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", version)
+    with capture_logs() as logs:
+        async with shop.table() as table:
+            for _ in range(2):
+                await table.claim(Owner("c", 1, 1), ())
+    assert [each["event"] for each in logs] == ["sqlite_wal_reset_bug"] * warnings
 
 
 @only_postgres
