@@ -11,7 +11,6 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 from ...raft.core.errors import FenceError
@@ -25,6 +24,7 @@ from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.outcomes import Known, again
 from ..common.pruning import Row, sift
 from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in, operation_rows, refusable, refusal_row
+from ..common.tls import TlsFiles
 from . import tables
 from .batch import Batch
 from .catalog import Catalog, Migrated
@@ -63,7 +63,7 @@ class PostgresResource(LedgerAdapter):
         lane_results: int = 256,
         batch_limit: int = 256,
         bounds: PostgresBounds | None = None,
-        ca_file: Path | None = None,
+        tls: TlsFiles | None = None,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         super().__init__(name, effects, cluster_id, batch_limit, time_ns)
@@ -78,7 +78,7 @@ class PostgresResource(LedgerAdapter):
             statements=[statement.sql for statement in self._statements.values()],
             lanes_ordered=dedupe is Dedupe.ORDERED_LANE,
             bounds=bounds or PostgresBounds(),
-            ca_file=ca_file,
+            tls=tls or TlsFiles(),
         )
         self._catalog = Catalog(name, self._statements.values())
         self._grown: Counter[str] = Counter()

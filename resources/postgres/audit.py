@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from ...raft.core.errors import CheckFailed
 from ..common.audit import QUERIES, ledger_of
 from ..common.ledger import Ledger
+from ..common.tls import TlsFiles
 from .connector import Connector, NoHost
 from .url import UnusableUrl
 
 
-async def read_ledger(url: str, ca_file: Path | None = None) -> Ledger:
+async def read_ledger(url: str, tls: TlsFiles | None = None) -> Ledger:
     """Everything that the database's ``fencepost`` schema holds, read in one snapshot; nothing is written.
 
     Of an ``ordered-lane`` resource that is what each lane has kept. Raises :class:`CheckFailed` if there is no
@@ -20,7 +19,7 @@ async def read_ledger(url: str, ca_file: Path | None = None) -> Ledger:
     import asyncpg
 
     try:
-        connection = await Connector(url, ca_file=ca_file, timeout_s=10).connect(None, "fencepost", 60)
+        connection = await Connector(url, tls=tls or TlsFiles(), timeout_s=10).connect(None, "fencepost", 60)
         try:
             async with connection.transaction(isolation="repeatable_read", readonly=True):
                 return ledger_of(*[await connection.fetch(query.format("fencepost.")) for query in QUERIES])

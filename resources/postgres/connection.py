@@ -15,7 +15,6 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from pathlib import Path
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
@@ -23,6 +22,7 @@ from ...raft.logs import get_logger
 from ..common.errors import library, misconfigured, unavailable
 from ..common.server_url import place_of
 from ..common.sql_ledger import BatchRefused
+from ..common.tls import TlsFiles
 from .connector import Connector, NoHost, Unsuitable
 from .errors import (
     CONNECT_REFUSED,
@@ -114,9 +114,9 @@ class Session:
 class PostgresConnection:
     """Use it through ``transaction``, from one task at a time. Resources and sources each have a subclass."""
 
-    def __init__(self, name: str, url: str, *, bounds: PostgresBounds, ca_file: Path | None) -> None:
+    def __init__(self, name: str, url: str, *, bounds: PostgresBounds, tls: TlsFiles) -> None:
         self._name = name
-        self._connector = Connector(url, ca_file=ca_file, timeout_s=bounds.connect_ns / 1e9)
+        self._connector = Connector(url, tls=tls, timeout_s=bounds.connect_ns / 1e9)
         self._bounds = bounds
         self._session: Session | None = None
         self._begin = BEGIN

@@ -7,9 +7,9 @@ import contextlib
 import random
 import socket
 from collections.abc import Awaitable, Callable, Mapping
-from pathlib import Path
 from typing import Any
 
+from ..common.tls import TlsFiles
 from .errors import sqlstate
 from .tls import transports
 from .url import Host, hosts_of, parse, server_settings, with_defaults
@@ -40,9 +40,9 @@ class NoHost(Exception):
 class Connector:
     """Parameters and certificates are read again for each connection, so that renewed ones take effect."""
 
-    def __init__(self, url: str, *, ca_file: Path | None, timeout_s: float) -> None:
+    def __init__(self, url: str, *, tls: TlsFiles, timeout_s: float) -> None:
         self._url = url
-        self._ca_file = ca_file
+        self._tls = tls
         self._timeout_s = timeout_s
         self._silent: list[Host] = []
         """Hosts that did not answer, the most recent last. They are tried after the others, because the caller's own
@@ -98,7 +98,7 @@ class Connector:
 
         timeout_s = max(int(parameters.get("connect_timeout", 0)), 0) or self._timeout_s
         errors: list[Exception] = []
-        for ssl in await asyncio.to_thread(transports, parameters, self._ca_file, host.name):
+        for ssl in await asyncio.to_thread(transports, parameters, self._tls, host.name):
             try:
                 return await asyncpg.connect(
                     host=host.address or None, port=host.port, ssl=ssl, timeout=timeout_s, **options

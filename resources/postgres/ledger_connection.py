@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Any
 
 from ...raft.logs import get_logger
 from ..common.errors import misconfigured
 from ..common.sql_ledger import check_format, schema_error
+from ..common.tls import TlsFiles
 from . import tables
 from .connection import PostgresBounds, PostgresConnection, Session
 from .errors import sqlstate
 from .guard_tables import FORMAT as GUARD_FORMAT
 from .guard_tables import PATIENCE_MS, TOKEN_MISSING
 from .guard_tables import SCHEMA as GUARD_SCHEMA
-from .search_path import HIDE_LEDGER, uses_misplaced_tables
+from .search_path import HIDE_LEDGER, hide_ledger, uses_misplaced_tables
 
 _log = get_logger(__name__)
 
@@ -33,9 +33,9 @@ class LedgerConnection(PostgresConnection):
         statements: Iterable[str],
         lanes_ordered: bool,
         bounds: PostgresBounds,
-        ca_file: Path | None,
+        tls: TlsFiles,
     ) -> None:
-        super().__init__(name, url, bounds=bounds, ca_file=ca_file)
+        super().__init__(name, url, bounds=bounds, tls=tls)
         self._schema = schema.removeprefix("\ufeff")
         self._user_sql = "\n".join((self._schema, *statements))
         self._lanes_ordered = lanes_ordered
@@ -50,15 +50,18 @@ class LedgerConnection(PostgresConnection):
         if self._lanes_ordered:
             await connection.execute(tables.LANE_INDEX)
         misplaced = await uses_misplaced_tables(connection, self._name, self._user_sql, warn=True)
-        hide_ledger = "" if misplaced else f";{HIDE_LEDGER}"
+        hidden = not misplaced and await hide_ledger(connection)
         if self._schema:
-            await self._run_schema(connection, hide_ledger)
+            await self._run_schema(connection)
             # The schema may have SET these, and effects depend on them.
             self._begin = self._begin_with(**dict(await connection.fetch(_READ_TIME_FORMATS)))
+            # It may also have SET search_path.
             if await uses_misplaced_tables(connection, self._name, self._user_sql, warn=False) and not misplaced:
                 why = "its schema sets a search_path that puts its tables into the ledger's schema"
                 raise misconfigured(self._name, why, 'remove fencepost and "$user" from that search_path')
-        self._begin += hide_ledger
+            hidden |= not misplaced and await hide_ledger(connection)
+        if hidden:
+            self._begin += f";{HIDE_LEDGER}"
         await connection.execute("COMMIT")
 
     async def _add_replica_identities(self, session: Session) -> None:
@@ -71,10 +74,8 @@ class LedgerConnection(PostgresConnection):
             ):
                 _log.warning("replica_identity_missing", resource=self._name, reason=str(error), next_step=alter)
 
-    async def _run_schema(self, connection: Any, hide_ledger: str) -> None:
+    async def _run_schema(self, connection: Any) -> None:
         try:
-            if hide_ledger:
-                await connection.execute(hide_ledger)
             await connection.execute(self._schema)
         except self._asyncpg.PostgresError as error:
             if not sqlstate(error).startswith((TOKEN_MISSING, "22", "23", "42", "3F", "P0", "2B", "0A", "25")):

@@ -33,6 +33,11 @@ _READ_MISPLACED = f"""SELECT relname AS name, format('fencepost.%I', relname) AS
         AND relname <> ALL($1::name[]) AND relname NOT IN ('fencepost_outbox', 'fencepost_source') ORDER BY relname"""
 
 
+async def hide_ledger(connection: Any) -> bool:
+    """Execute :data:`HIDE_LEDGER`, and return whether it was needed."""
+    return bool(await connection.fetch(HIDE_LEDGER))
+
+
 async def uses_misplaced_tables(connection: Any, resource: str, sql: str, *, warn: bool) -> bool:
     """Whether ``sql`` finds tables of the user's in the ledger's schema, where versions up to 0.2 created them.
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from ...raft.ports import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.ledger import Ledger
 from ..common.server_url import is_malformed
-from ..common.settings import DURATION, PATH, SQL, choice, count, format_duration, setting
+from ..common.settings import DURATION, SQL, choice, count, format_duration, setting
 from ..common.shared_settings import ServerSettings, less_than_a_batch
+from ..common.tls import TlsSettings
 from .adapter import PostgresBounds, PostgresResource
 from .audit import read_ledger
 from .effect import PostgresEffect, Statement
@@ -22,7 +22,7 @@ from .url import SCHEMES, UnusableUrl, parse
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(ServerSettings):
+class Settings(TlsSettings, ServerSettings):
     kind = PostgresResource.kind
     effect_type = PostgresEffect
     guarantee = Guarantee.FENCED
@@ -31,9 +31,6 @@ class Settings(ServerSettings):
     schemes = SCHEMES
     example_url = "postgresql://user@host:5432/database"
 
-    ca_file: Path | None = setting(
-        "ca_file", PATH, "PEM file of the authorities that may sign the server's certificate", default=None
-    )
     schema: str = setting(
         "schema", SQL, "SQL run in one transaction at every connection; must be harmless to repeat", default=""
     )
@@ -70,7 +67,7 @@ class Settings(ServerSettings):
             dedupe=Dedupe(self.dedupe),
             lane_results=self.lane_results,
             batch_limit=self.batch_limit,
-            ca_file=self.ca_file,
+            tls=self,
             bounds=PostgresBounds(
                 connect_ns=self.connect_timeout_ns,
                 statement_ns=self.statement_timeout_ns,
@@ -90,7 +87,7 @@ class Settings(ServerSettings):
         try:
             parameters = parse(url)
             if "sslmode" in parameters:  # Otherwise it may come from the environment where the node runs.
-                ssl_mode(parameters, self.ca_file)
+                ssl_mode(parameters, self)
         except UnusableUrl as error:
             return str(error)
         return ""
@@ -112,4 +109,4 @@ class Settings(ServerSettings):
         return Statement(self.name, name, effect.sql)
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(self.address(environment), self.ca_file)
+        return await read_ledger(self.address(environment), self)

@@ -10,9 +10,9 @@ import contextlib
 import os
 import ssl
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
+from ..common.tls import TlsFiles
 from .url import UnusableUrl
 
 _OPTIONAL = ("disable", "allow", "prefer")
@@ -28,22 +28,24 @@ class _Context(ssl.SSLContext):
         return super().wrap_bio(*arguments, **options)
 
 
-def ssl_mode(parameters: Mapping[str, str], ca_file: Path | None) -> str:
+def ssl_mode(parameters: Mapping[str, str], tls: TlsFiles) -> str:
     """Raises :class:`UnusableUrl` if the mode would bypass something else that was asked for."""
-    system = ca_file is None and parameters.get("sslrootcert") == "system"
-    mode = parameters.get("sslmode", "verify-full" if system or ca_file else "prefer")
+    system = tls.ca_file is None and parameters.get("sslrootcert") == "system"
+    default = "verify-full" if system or tls.ca_file else "require" if tls.cert_file else "prefer"
+    mode = parameters.get("sslmode", default)
     if system and mode != "verify-full":
         # Anyone can get a certificate from a public authority, so only the name in it proves something.
         raise UnusableUrl(f"has sslrootcert=system, which needs sslmode=verify-full instead of {mode}")
-    if mode in _OPTIONAL and (ca_file or parameters.get("sslnegotiation") == "direct"):
-        needs = "ca_file" if ca_file else "sslnegotiation=direct"
+    direct = parameters.get("sslnegotiation") == "direct"
+    needs = "ca_file" if tls.ca_file else "cert_file" if tls.cert_file else "sslnegotiation=direct" if direct else ""
+    if needs and mode in _OPTIONAL:
         raise UnusableUrl(f"has sslmode={mode}, which allows plain connections, but {needs} needs TLS")
     return mode
 
 
-def transports(parameters: Mapping[str, str], ca_file: Path | None, host: str) -> list[ssl.SSLContext | bool]:
+def transports(parameters: Mapping[str, str], tls: TlsFiles, host: str) -> list[ssl.SSLContext | bool]:
     """The values of asyncpg's ``ssl`` to try, in order. It reads files, and raises :class:`UnusableUrl`."""
-    mode = ssl_mode(parameters, ca_file)
+    mode = ssl_mode(parameters, tls)
     if mode == "disable" or host.startswith("/"):
         return [False]
     context = _Context(ssl.PROTOCOL_TLS_CLIENT)
@@ -53,17 +55,20 @@ def transports(parameters: Mapping[str, str], ca_file: Path | None, host: str) -
     context.minimum_version = _version(parameters.get("ssl_min_protocol_version", "TLSv1.2"))
     if highest := parameters.get("ssl_max_protocol_version"):
         context.maximum_version = _version(highest)
-    root = str(ca_file or parameters.get("sslrootcert") or _in_home("root.crt"))
+    root = str(tls.ca_file or parameters.get("sslrootcert") or _in_home("root.crt"))
     if root and mode not in _OPTIONAL:
-        _trust(context, parameters, root, "ca_file" if ca_file else "sslrootcert")
+        _trust(context, parameters, root, "ca_file" if tls.ca_file else "sslrootcert")
+        if tls.ca_file:
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # The file may hold an intermediate without its root.
     elif mode.startswith("verify"):
         raise UnusableUrl(f"has sslmode={mode} and no authority to trust: set ca_file, or add sslrootcert=system")
     else:
         context.verify_mode = ssl.CERT_NONE
-    certificate = parameters.get("sslcert") or _in_home("postgresql.crt")
+    certificate = tls.cert_file or parameters.get("sslcert") or _in_home("postgresql.crt")
     if certificate and parameters.get("sslcertmode") != "disable":
-        key = parameters.get("sslkey") or _in_home("postgresql.key") or certificate
-        with _loading(f"sslcert {certificate} with sslkey {key}"):
+        default_key = None if tls.cert_file else parameters.get("sslkey") or _in_home("postgresql.key")
+        key = tls.key_file or default_key or certificate
+        with _loading(f"the certificate {certificate} with the key {key}"):
             context.load_cert_chain(certificate, key, lambda: parameters.get("sslpassword", ""))
     if mode == "allow":
         return [False, context]

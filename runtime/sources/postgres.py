@@ -14,13 +14,14 @@ import asyncio
 import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from pathlib import Path
+from functools import cache
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.common.errors import unavailable
+from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
-from .postgres_connection import AS_BYTES, SourceConnection
+from .postgres_connection import SourceConnection
 from .postgres_schema import IDLE_LOCK, SCHEMA, check_tables, create_tables
 from .table import (
     BATCH_BYTES,
@@ -62,7 +63,6 @@ _FILES = """coalesce(pg_relation_filenode('fencepost_outbox')::bigint,
 _DOUBTS = """to_regclass('fencepost_outbox') <> 'fencepost_outbox'::regclass,
     current_setting('transaction_read_only') = 'on' OR row_security_active('fencepost_outbox')"""
 """For :meth:`PostgresTable._verify`. The cast is resolved when a statement is prepared, the function at every use."""
-_TEXTS = ", ".join(map(AS_BYTES.format, ("operation_id", "resource", "effect", "lane")))
 
 # One statement, because all of it must come from one snapshot. The fingerprint changes when a lane is repaired, the
 # table or one of its partitions is replaced, or the server restarts.
@@ -89,8 +89,8 @@ SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE st
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
     {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
-    array_agg((id, version, {_TEXTS},
-        CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {AS_BYTES.format("payload")} END))
+    array_agg((id, version, {{operation_id}}, {{resource}}, {{effect}}, {{lane}},
+        CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END))
 FROM batch WHERE total - octet_length(payload) < {BATCH_BYTES}"""
 
 _LOCK_UNCHANGED = f"""ARRAY(
@@ -102,13 +102,17 @@ _DELETE = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids),
     SELECT ARRAY(TABLE deleted), cardinality(array_remove(ids, NULL)) FROM locked"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
-_READ_REFUSED = read_refused(AS_BYTES)
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(ARRAY(
     SELECT id FROM fencepost_outbox WHERE {UNDEFINED} AND resource || chr(10) || effect IN {_NAMES}
     LIMIT 50000 FOR UPDATE SKIP LOCKED)) RETURNING 1"""
 _SURVEY = f"""SELECT count(*), greatest(extract(epoch FROM clock_timestamp() - min(created_at))::float8, 0),
     count(error), (SELECT id FROM fencepost_outbox o WHERE {_READY} ORDER BY id LIMIT 1), {_DOUBTS}
     FROM fencepost_outbox"""
+
+
+@cache
+def _read(text: str) -> str:
+    return _READ.format_map({name: text.format(name) for name in Row._fields})
 
 
 def _json(names: Collection[str]) -> str:
@@ -119,10 +123,10 @@ def _json(names: Collection[str]) -> str:
 class PostgresTable:
     """A :class:`~.table.Table`."""
 
-    def __init__(self, name: str, url: str, *, poll_s: float, notify: bool, ca_file: Path | None = None) -> None:
+    def __init__(self, name: str, url: str, *, poll_s: float, notify: bool, tls: TlsFiles | None = None) -> None:
         self._name = name
         bounds = PostgresBounds(statement_ns=STATEMENT_TIMEOUT_S * 10**9)
-        self._connection = SourceConnection(name, url, bounds=bounds, ca_file=ca_file)
+        self._connection = SourceConnection(name, url, bounds=bounds, tls=tls or TlsFiles())
         self.poll_s = poll_s
         self._notify = notify
         self._notified = asyncio.Event()
@@ -149,8 +153,9 @@ class PostgresTable:
 
     async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
         self._notified.clear()
+        read = _read(await self._connection.text_format())
         [(self._snapshot, self._fingerprint, written, owner, *doubts, more, found)] = await self._connection.fetch(
-            _READ, _json(paused), self._snapshot, self._fingerprint, self._next_id
+            read, _json(paused), self._snapshot, self._fingerprint, self._next_id
         )
         await self._verify(*doubts)
         if written and not self._quiet_reads and self._idle is not None:
@@ -211,7 +216,8 @@ class PostgresTable:
     async def survey(self, paused: Collection[str]) -> Survey:
         [(backlog, oldest_s, refused, first, *doubts)] = await self._connection.fetch(_SURVEY, _json(paused))
         await self._verify(*doubts)
-        shown = await self._connection.decode(await self._connection.fetch(_READ_REFUSED)) if refused else []
+        listing = read_refused(await self._connection.text_format())
+        shown = await self._connection.decode(await self._connection.fetch(listing)) if refused else []
         return Survey(backlog, oldest_s, refused, first, shown)
 
     async def close(self) -> None:

@@ -9,9 +9,6 @@ from ...resources.postgres.connection import PostgresConnection, Session
 from ...resources.postgres.errors import STATEMENT_GONE, sqlstate
 from .table import decode_text
 
-AS_BYTES = "convert_to({}::text, getdatabaseencoding())"
-"""Selects text as it is stored. If the server converted it, one bad character would fail the whole statement."""
-
 _TO_UTF8 = """SELECT stored, convert(stored, getdatabaseencoding(), 'UTF8') FROM unnest($1::bytea[]) AS stored"""
 
 
@@ -43,9 +40,19 @@ class SourceConnection(PostgresConnection):
         async with self.transaction() as session:
             return await session.fetch(sql, *parameters)
 
-    async def decode(self, rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
-        """Turn the columns that were selected :data:`AS_BYTES` into text. Bad bytes become lone surrogates."""
-        if self._encoding in ("UTF8", "SQL_ASCII"):
+    async def text_format(self) -> str:
+        """The format that selects a column as text.
+
+        Other encodings than UTF-8 are read as stored. If the server converted them, one bad byte would fail the read.
+        """
+        await self.open()
+        return "{}::text" if self._encoding == "UTF8" else "convert_to({}::text, getdatabaseencoding())"
+
+    async def decode(self, rows: Sequence[Sequence[Any]]) -> Sequence[Sequence[Any]]:
+        """Turn the columns selected with :meth:`text_format` into text. Bad bytes become lone surrogates."""
+        if self._encoding == "UTF8":
+            return rows
+        if self._encoding == "SQL_ASCII":  # It stores any bytes, and converts none.
             return [[decode_text(cell) if type(cell) is bytes else cell for cell in row] for row in rows]
         stored = {cell for row in rows for cell in row if type(cell) is bytes}
         texts = {cell: cell.decode("ascii", "surrogateescape") for cell in stored}

@@ -16,6 +16,7 @@ from ...raft.core.options import SECOND
 from ...resources.common.errors import library
 from ...resources.common.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
+from ...resources.common.tls import TlsFiles
 from .table import Table
 
 
@@ -45,20 +46,19 @@ class SourceSettings(ABC):
 
 
 @dataclass(frozen=True, kw_only=True)
-class PostgresSource(SourceSettings):
+class PostgresSource(TlsFiles, SourceSettings):
     kind = "postgres"
 
     url: str = setting("url", TEXT, "the server's URL, without a password", default="")
     url_env: str = setting("url_env", VARIABLE, "the environment variable that holds a URL with a password", default="")
-    ca_file: Path | None = setting(
-        "ca_file", PATH, "PEM file of the authorities that may sign the server's certificate", default=None
-    )
     notify: bool = setting("notify", BOOL, "have writers wake an idle relay with NOTIFY", default=True)
 
     def _server(self) -> ServerSettings:
         from ...resources.postgres.settings import Settings
 
-        return Settings(name=self.name, url=self.url, url_env=self.url_env, ca_file=self.ca_file)
+        return Settings(
+            name=self.name, url=self.url, url_env=self.url_env, ca_file=self.ca_file, cert_file=self.cert_file
+        )
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         return self._server().validate(table)
@@ -69,9 +69,7 @@ class PostgresSource(SourceSettings):
         with as_source(self.name):
             url = self._server().address(environment)
             library(self.name, self.kind, "asyncpg")
-        return partial(
-            PostgresTable, self.name, url, poll_s=self.poll_ns / SECOND, notify=self.notify, ca_file=self.ca_file
-        )
+        return partial(PostgresTable, self.name, url, poll_s=self.poll_ns / SECOND, notify=self.notify, tls=self)
 
 
 @dataclass(frozen=True, kw_only=True)

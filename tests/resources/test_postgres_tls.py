@@ -24,6 +24,8 @@ RULES = """hostssl all certified all cert
 hostssl all encrypted all trust
 hostnossl all plain all trust
 host all owner all trust
+hostssl all secret all md5
+local all owner trust
 """
 
 
@@ -39,7 +41,8 @@ def server():
             path.write_text(text)
             path.chmod(0o600)
             shutil.chown(path, folder.stat().st_uid)
-        server.restart(ssl="on", ssl_ca_file="ca.crt")
+        server.restart(ssl="on", ssl_ca_file="ca.crt", unix_socket_directories=str(folder))
+        server.query("CREATE ROLE secret LOGIN SUPERUSER PASSWORD 'a+b@c'")
         server.query("".join(f"CREATE ROLE {role} LOGIN SUPERUSER;" for role in ("certified", "encrypted", "plain")))
         yield server
 
@@ -50,9 +53,9 @@ def files(server, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
 
 
-async def is_encrypted(server, query, ca_file=None):
+async def is_encrypted(server, query, ca_file=None, **files):
     server.query("DROP SCHEMA IF EXISTS fencepost CASCADE")
-    settings = Settings(name="db", url=f"{server.url}?{query}", effects=ENCRYPTED, ca_file=ca_file)
+    settings = Settings(name="db", url=f"{server.url}?{query}", effects=ENCRYPTED, ca_file=ca_file, **files)
     resource = settings.make("cluster", {})
     try:
         [outcome] = await resource.execute(token(1), "n1", [attempt("a")])
@@ -71,6 +74,7 @@ async def is_encrypted(server, query, ca_file=None):
         ("sslmode=allow", False),
         ("sslmode=allow&user=encrypted", True),
         ("ssl=true", True),
+        ("user=secret&password=a+b%40c", True),
         ("sslmode=verify-full&sslrootcert=ca.crt", True),
         ("sslmode=verify-full&sslrootcert=ca.crt&host=db.example&hostaddr=127.0.0.1", True),
         ("sslmode=verify-ca&sslrootcert=ca.crt&host=other.example&hostaddr=127.0.0.1", True),
@@ -91,6 +95,7 @@ async def test_modes(server, query, encrypted):
         ("sslrootcert=system", None, "certificate verify failed"),
         ("sslmode=require&sslrootcert=ca.crt&sslcrldir=.", None, "unable to get certificate CRL"),
         ("sslmode=require&user=plain", None, "pg_hba.conf"),
+        ("user=secret&password=wrong", None, "password authentication failed"),
         ("sslmode=verify-full", None, "no authority to trust"),
         ("sslmode=prefer", "ca.crt", "ca_file needs TLS"),
         ("", "missing.crt", "ca_file missing.crt, which cannot be loaded"),
@@ -104,6 +109,20 @@ async def test_a_connection_with_less_protection_than_asked_for_is_refused(serve
 async def test_requiring_tls_of_a_server_without_it_fails(postgres):
     with pytest.raises(ResourceUnavailable, match="rejected SSL"):
         await is_encrypted(postgres, "sslmode=require")
+
+
+async def test_a_client_certificate_from_the_settings(server):
+    assert await is_encrypted(server, "user=certified", cert_file="certified.crt", key_file="certified.key")
+
+
+def test_hostaddr_is_verified_by_the_hosts_name_on_uvloop(server):
+    run = pytest.importorskip("uvloop").run
+    with pytest.raises(ResourceUnavailable, match=r"not valid for 'other\.example'"):
+        run(is_encrypted(server, "host=other.example&hostaddr=127.0.0.1", "ca.crt"))
+
+
+async def test_a_unix_socket_needs_no_tls(server):
+    assert not await is_encrypted(server, f"host={server.data}&sslmode=verify-full")
 
 
 async def test_the_systems_authorities(server, monkeypatch):
@@ -120,6 +139,9 @@ async def test_files_in_the_home_directory(server, tmp_path):
     ):
         shutil.copy(name, tmp_path / ".postgresql" / default)
     assert await is_encrypted(server, "user=certified&sslmode=verify-full")
+    (tmp_path / ".pgpass").touch(0o600)
+    (tmp_path / ".pgpass").write_text(f"127.0.0.1:{server.port}:postgres:secret:a+b@c")
+    assert await is_encrypted(server, "user=secret")
 
 
 async def test_ca_file_for_a_resource_and_a_source(server):

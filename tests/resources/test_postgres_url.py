@@ -8,6 +8,7 @@ import psycopg
 import pytest
 
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
+from fencepost.resources.common.tls import TlsFiles
 from fencepost.resources.postgres.adapter import PostgresBounds
 from fencepost.resources.postgres.connection import PostgresConnection
 from fencepost.resources.postgres.settings import Settings
@@ -119,7 +120,7 @@ def test_each_host_has_its_own_timeout(pg, postgres, silent):
 @pytest.mark.servers
 async def test_a_host_that_outlasts_the_callers_deadline_is_tried_last(postgres, silent):
     url = postgres.url.replace("@", f"@{silent[1]},") + "?connect_timeout=3600"
-    connection = PostgresConnection("db", url, bounds=PostgresBounds(), ca_file=None)
+    connection = PostgresConnection("db", url, bounds=PostgresBounds(), tls=TlsFiles())
     opening = asyncio.create_task(connection.open())
     with closing((await asyncio.get_running_loop().sock_accept(silent[0]))[0]):
         opening.cancel()
@@ -131,7 +132,7 @@ async def test_a_host_that_outlasts_the_callers_deadline_is_tried_last(postgres,
 
 async def test_the_error_names_each_host_with_its_cause(silent):
     url = f"postgresql://{silent[1]},%2Fnonexistent/d"
-    connection = PostgresConnection("db", url, bounds=PostgresBounds(connect_ns=50 * MS), ca_file=None)
+    connection = PostgresConnection("db", url, bounds=PostgresBounds(connect_ns=50 * MS), tls=TlsFiles())
     with pytest.raises(ResourceUnavailable, match=f"{silent[1]}: no answer within 0.05 s; /nonexistent:5432: "):
         await connection.open()
 
