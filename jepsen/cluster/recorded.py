@@ -20,6 +20,7 @@ from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Refusal
 from ..invariants.ledger import Ledger
 from ..invariants.observed import Leadership
 from ..sim.memory_resource import MemoryStore
+from ..sim.registers import Registers
 from ..sim.resource import AttemptRecord, ResourceCall, ResourceSpec, payload_digest
 from .evidence import EffectRow, Evidence, KeyedCall, ResourceRecord
 from .nemesis import CLOCK_JUMP_NS
@@ -51,7 +52,7 @@ class Recorded:
     def __init__(self, evidence: Evidence) -> None:
         self.evidence = evidence
         self.resources = {name: RecordedResource(record) for name, record in evidence.resources.items()}
-        world = SimpleNamespace(resources=self.resources, agenda=SimpleNamespace(now_ns=0))
+        world = SimpleNamespace(resources=self.resources, agenda=SimpleNamespace(now_ns=0), application=Registers)
         self.ledger = Ledger(cast("World", world))
         for entry in evidence.entries:
             self.ledger.extend([entry], entry.term)

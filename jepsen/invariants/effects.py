@@ -17,16 +17,21 @@ class EffectOnce(Property):
     """An operation takes effect at most once. At a naked resource no attempt runs twice, or after a success."""
 
     name = "F2 effect once"
+    spans_incarnations = True
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._effects: dict[tuple[str, str], int] = {}
         """By resource and operation id: the call in which it took effect."""
-        self._attempts: dict[tuple[str, str, int], int] = {}
-        """The call that executed each attempt at a naked resource."""
+        self._attempts: dict[tuple[str, str, int, int], int] = {}
+        """The call that executed each attempt at a naked resource. A restore can take the numbers back."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        in_this_call: set[str] = set()
         for attempt in effects_of(call):
+            if attempt.operation_id in in_this_call:
+                raise self.broken(f"{attempt.operation_id!r} (index {attempt.index}) took effect twice in {text(call)}")
+            in_this_call.add(attempt.operation_id)
             before = self._effects.setdefault((call.resource, attempt.operation_id), call.number)
             if before != call.number:
                 raise self.broken(
@@ -41,7 +46,7 @@ class EffectOnce(Property):
         outcome = attempt.outcome
         if outcome is None or outcome.status == AttemptStatus.NOT_ATTEMPTED:
             return
-        name = (call.resource, attempt.operation_id, attempt.number)
+        name = (call.resource, attempt.operation_id, call.token.incarnation, attempt.number)
         before = self._attempts.setdefault(name, call.number)
         if before != call.number:
             raise self.broken(
@@ -122,6 +127,7 @@ class OutcomeRecorded(Property):
     """In the end every command took effect once, or has a recorded outcome that its guarantee allows."""
 
     name = "F4 outcome recorded"
+    spans_incarnations = True
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -156,6 +162,7 @@ class OutcomeRecorded(Property):
         count = self._effects.get((resource.name, operation.operation_id), 0)
         restored = any(what.startswith("restored") for _, what in resource.events)
         state, guarantee = operation.state, resource.spec.guarantee
+        stopped = operation.deadline_ns or operation.cancel_ns
         at = f"at {guarantee.value} resource {resource.name}"
         what = (
             f"{operation.operation_id!r} (index {operation.index}, term {operation.term}) {at} is {state.value} after "
@@ -168,8 +175,10 @@ class OutcomeRecorded(Property):
             raise self.broken(f"{what}: it never finished")
         elif not operation.error and not operation.history[-1].note:
             raise self.broken(f"{what}, and no reason is on record")
-        elif state is OperationState.IN_DOUBT and guarantee is Guarantee.FENCED and not operation.deadline_ns:
-            raise self.broken(f"{what}: a fenced resource leaves only commands with a deadline in doubt")
+        elif state is OperationState.IN_DOUBT and guarantee is Guarantee.FENCED and not stopped:
+            raise self.broken(f"{what}: a fenced resource leaves only expired or cancelled commands in doubt")
+        elif operation.operation_id in self.ledger.unknowable:
+            return
         elif state is OperationState.DEAD and guarantee is Guarantee.FENCED and count and not restored:
             raise self.broken(f"{what}: a dead letter was certainly not applied")
         elif state is OperationState.CANCELLED and count and not restored:
@@ -213,6 +222,7 @@ class FirstResult(Property):
     """A repeat gets the first result, and only an operation that was applied counts as a repeat."""
 
     name = "F7 first result"
+    spans_incarnations = True
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

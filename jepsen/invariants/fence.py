@@ -23,6 +23,8 @@ class _Highest(NamedTuple):
 class _FenceProperty(Property):
     """Tracks the highest token that each fenced resource has accepted."""
 
+    spans_incarnations = True
+
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._highest: dict[str, _Highest] = {}

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.outbox.codec import SUBMIT, Command, decode
+from ...raft.outbox.codec import REDRIVE, SUBMIT, Command, Redrive, decode
 from .observed import Leadership, ObservedNode
 from .reference import Reference
 
@@ -28,8 +28,15 @@ class Commit(NamedTuple):
 class Ledger:
     """Shared by all properties, which only read it."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, incarnation: int = 1) -> None:
         self.world = world
+        self.incarnation = incarnation
+        self.forced_index = 0
+        """The index of the configuration that a forced recovery appended, if any."""
+        self.lost_commands: list[Command] = []
+        """Commands that the previous incarnation committed after the state from which this one continues."""
+        self.unknowable: set[str] = set()
+        """Ids of commands whose state may be wrong through no fault of this incarnation (docs/backup.md)."""
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
         """Entries up to this index are committed, but their contents are unknown."""
@@ -96,6 +103,18 @@ class Ledger:
         self.committed.clear()
         self.committed_in.clear()
 
+    def successor(self, kept_index: int, kept_term: int, *, forced: bool) -> Ledger:
+        """The ledger of the next incarnation, whose log continues after this index and term."""
+        ledger = Ledger(self.world, self.incarnation + 1)
+        ledger.forced_index = kept_index + 1 if forced else 0
+        ledger.lost_commands = [self.commands[index] for index in self.first_index.values() if index > kept_index]
+        ledger.unknowable = {command.operation_id for command in ledger.lost_commands}
+        lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if _is_outbox(each, REDRIVE))
+        ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
+        if self.term_at(kept_index) != kept_term:  # A forced recovery commits entries that the old cluster overruled.
+            ledger.unknowable |= set(self.first_index)
+        return ledger
+
     def members(self) -> list[ObservedNode]:
         """The running members."""
         return [self.nodes[node.name] for node in self.world.members()]
@@ -107,7 +126,11 @@ class Ledger:
 
 
 def is_submission(entry: Entry) -> bool:
-    return entry.kind == EntryKind.OUTBOX and entry.data[1:2] == bytes((SUBMIT,))
+    return _is_outbox(entry, SUBMIT)
+
+
+def _is_outbox(entry: Entry, kind: int) -> bool:
+    return entry.kind == EntryKind.OUTBOX and entry.data[1:2] == bytes((kind,))
 
 
 def all_voters(configuration: Configuration) -> list[str]:

@@ -22,6 +22,7 @@ from ...raft.outbox.codec import (
     OutcomeRow,
     Redrive,
     Resolve,
+    Uncertain,
     decode,
 )
 from ...raft.outbox.operation import FINAL, Operation, OperationState
@@ -200,7 +201,9 @@ class OutboxRules(Property):
         current = _is_current(entry, made.token, highest)
         for operation, was in touched.values():
             left = was.state is OperationState.DISPATCHED and was.token is not None and was.token < made.token
-            doubtful = made.guarantee == "naked" or (made.guarantee == "keyed" and was.unwanted)
+            # Below level 3, a cancelled command that may have been applied went in doubt at a fenced resource too.
+            not_repeated = made.guarantee == "keyed" or (was.unsure and replay.applier.cluster.level < 3)
+            doubtful = made.guarantee == "naked" or (was.unwanted and not_repeated)
             after = OperationState.IN_DOUBT if doubtful else OperationState.COMMITTED
             then = was._replace(state=after, lost=was.lost + 1, unsure=was.unsure or made.guarantee != "fenced")
             self._expect(entry, operation, was, then if current and left else was)
@@ -209,7 +212,7 @@ class OutboxRules(Property):
             raise self.broken(f"{_text(entry)} activates {made.token} at {made.resource}, and {stands} is active there")
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
-        """Check a cancel, redrive, discard, resolve or expiry."""
+        """Check a cancel, redrive, discard, resolve or expiry, or the mark after a restore."""
         for operation, was in touched.values():
             token = getattr(made, "token", None)
             current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
@@ -227,6 +230,9 @@ class OutboxRules(Property):
             elif isinstance(made, Expiry) and current and was.state in _FREE and _is_over(entry, operation):
                 heard = was.all_attempts_settled(entry, fenced=_is_fenced(replay, operation))
                 then = was._replace(state=OperationState.DEAD if heard else OperationState.IN_DOUBT)
+            elif isinstance(made, Uncertain) and current and was.state in (*_FREE, OperationState.DEAD):
+                doubtful = made.in_doubt and was.state in _FREE
+                then = was._replace(state=OperationState.IN_DOUBT if doubtful else was.state, unsure=True)
             self._expect(entry, operation, was, then)
 
     def _forgotten(self, entry: Entry, replay: Replay) -> None:
@@ -306,8 +312,8 @@ def _touched(replay: Replay, made: object) -> Iterable[Operation]:
     if isinstance(made, Command | Cancel | Redrive | Resolve | Discard):
         known = machine.operations.get(made.operation_id)
         return [] if known is None else [known]
-    if isinstance(made, Dispatch | Outcome | Expiry):
-        indexes = made.indexes if isinstance(made, Expiry) else [row.index for row in made.rows]
+    if isinstance(made, Dispatch | Outcome | Expiry | Uncertain):
+        indexes = made.indexes if isinstance(made, Expiry | Uncertain) else [row.index for row in made.rows]
         named = [machine.by_index.get(index) for index in indexes]
         return [each for each in named if each is not None and each.resource == made.resource]
     if isinstance(made, Activation):

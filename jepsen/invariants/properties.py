@@ -17,6 +17,7 @@ from ..sim.observer import Observer
 from ..sim.resource import OutsideResource, ResourceCall
 from .acknowledged import Acknowledged
 from .activation_barrier import ActivationBarrier
+from .answers import TrueAnswers
 from .authority import Authority
 from .bounded_concurrency import BoundedConcurrency
 from .committed_by_quorum import CommittedByQuorum
@@ -72,6 +73,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     ActivationBarrier,
     OutboxRules,
     BoundedConcurrency,
+    TrueAnswers,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,
@@ -118,6 +120,16 @@ class Properties(Observer):
         for hook, callback in self._hooks.items():
             if getattr(type(looks), hook) is not getattr(Property, hook):
                 callback.append(getattr(looks, hook))
+
+    def begin_incarnation(self, kept_index: int, kept_term: int, *, forced: bool) -> None:
+        """Start over with a new ledger after the cluster was lost. See :attr:`Property.spans_incarnations`."""
+        ledger = self.ledger = self.ledger.successor(kept_index, kept_term, forced=forced)
+        self.reference, self._nodes, self.jobs = ledger.reference, ledger.nodes, {}
+        properties, self.all, self._hooks = self.all, [], {hook: [] for hook in HOOKS}
+        for each in properties:
+            each.ledger = ledger
+            self.add(each if each.spans_incarnations else type(each)(ledger))
+        self._notify("incarnation_began", kept_index)
 
     def _notify(self, hook: str, *arguments: Any) -> None:
         for callback in self._hooks[hook]:
@@ -274,7 +286,13 @@ class Properties(Observer):
             raise
 
     def on_resource(self, call: ResourceCall) -> None:
-        self._notify("called", call, self.world.resources[call.resource])
+        resource = self.world.resources[call.resource]
+        if call.only_asks or call.token.incarnation >= self.ledger.incarnation:
+            self._notify("called", call, resource)
+            return
+        for each in self.all:
+            if each.spans_incarnations:
+                each.called(call, resource)
 
     def on_restored(self, resource: OutsideResource) -> None:
         self._notify("resource_restored", resource)

@@ -44,6 +44,8 @@ class Property:
     """
 
     name: ClassVar[str]
+    spans_incarnations: ClassVar[bool] = False
+    """Whether it keeps its state after a restore, and still sees late calls of the old cluster. Others start anew."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -107,6 +109,9 @@ class Property:
     def invoked(self, invocation: Invocation) -> None: ...
 
     def answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None: ...
+
+    def incarnation_began(self, kept_index: int) -> None:
+        """The cluster was lost, and continues with the entries up to ``kept_index``. ``self.ledger`` is new."""
 
     # -- the end ------------------------------------------------------------------------------------
 

@@ -31,9 +31,9 @@ def state_hash(applier: Applier) -> bytes:
 class Replay:
     """State machines that have applied the committed log up to ``applier.last_applied``."""
 
-    def __init__(self) -> None:
+    def __init__(self, registers: Registers) -> None:
         self.machine = OutboxMachine()
-        self.registers = Registers()
+        self.registers = registers
         self.applier = Applier({EntryKind.OUTBOX: self.machine, EntryKind.EMBEDDED: self.registers})
 
 
@@ -46,7 +46,7 @@ class Reference:
         """Earlier indexes cannot be replayed."""
         self._start: list[bytes] = []
         """The contents of a snapshot, where the log is not known from its first entry on."""
-        self._front = Replay()
+        self._front = self.fresh()
         self._rear: Replay | None = None
         self._hashes: dict[int, bytes] = {}
 
@@ -63,7 +63,7 @@ class Reference:
 
     def fresh(self) -> Replay:
         """Another replay, at :attr:`start_index`."""
-        made = Replay()
+        made = Replay(self._ledger.world.application())
         if self._start:
             made.applier.adopt(made.applier.prepare(self._start), self.start_index)
         return made

@@ -5,26 +5,32 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from ...raft.core.options import MILLISECOND, SECOND
-from ...raft.ports import Guarantee
+from ...raft.ports import Guarantee, Wait
 from ..invariants import final_scan
 from ..sim.jobs import Kind
 from ..sim.load import Load, LoadSettings
 from ..sim.streams import stream
 from ..sim.violation import Violation
+from .disaster import Disaster
 from .faults import KINDS
+from .faults.operators import ask_about_commands
 from .hard_states.past import begin
 from .liveness import Liveness
-from .plan import Plan
+from .plan import Fault, Plan
+from .schedule import DISASTERS
 from .shrink import Failure
 from .stage import Stage
 from .surroundings import world_of
 
 QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
-
+RECOVERY_NS = 6 * SECOND
+"""The fault phase of the incarnation after a disaster."""
+RESUBMITTED_MAX = 20
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
 
@@ -71,7 +77,7 @@ class Life:
             self.world,
             LOAD._replace(clients=plan.clients, think_ns=think_ns, timed=0.2 if wishes else 0.0, decides=wishes),
         )
-        self.liveness = Liveness(self.world, self.stage, self.load)
+        self.liveness = Liveness(self.world, self.stage, self.load, plan.nodes)
         self.histories = 0
         self.operations = 0
 
@@ -94,11 +100,12 @@ class Life:
         self.load.start()
         if holders := int(plan.settings.get("holders", 0)):
             stage.contenders.start(holders)
-        for fault in plan.faults:
-            world.later(fault.at_ns, self._do, fault.kind, fault.parameters)
-        world.run_for(plan.safety_ns)
+        self._inject(plan.faults, plan.safety_ns)
+        if stage.disaster is not None:
+            stage = self._recover(stage.disaster)
         stage.heal()
         self.liveness.come_alive()
+        stage.subscribers.finish()
         if holders:
             stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
@@ -107,9 +114,32 @@ class Life:
         if stage.contenders.restore_after_ns:
             stage.contenders.restore()
 
-    def _do(self, kind: str, parameters: dict[str, int | float | str]) -> None:
+    def _inject(self, faults: Iterable[Fault], for_ns: int) -> None:
+        for fault in faults:
+            self.world.later(fault.at_ns, self._do, self.stage, fault.kind, fault.parameters)
+        self.world.run_for(for_ns)
+
+    def _recover(self, disaster: Disaster) -> Stage:
+        """Start the next incarnation, which meets the plan's first faults again."""
+        world, plan = self.world, self.plan
+        self.load.abandon()
+        stage = self.stage = self.stage.recover(disaster)
+        self.liveness = Liveness(world, stage, self.load, plan.nodes)
+        stage.supervise()
+        self.load.start()
+        ask_about_commands(stage, RECOVERY_NS)
+        # Clients submit again what the cluster has lost. Only a fenced resource is sure to recognise it.
+        for command in stage.properties.ledger.lost_commands[:RESUBMITTED_MAX]:
+            if world.resources[command.resource].spec.guarantee is Guarantee.FENCED and not any(command[5:7]):
+                name, resource, effect, lane, payload, *_ = command
+                stage.other_client().submit(
+                    name, resource=resource, effect=effect, lane=lane, payload=payload, wait=Wait.COMMITTED
+                )
+        self._inject([fault for fault in plan.faults if fault.kind not in DISASTERS], RECOVERY_NS)
+        return stage
+
+    def _do(self, stage: Stage, kind: str, parameters: dict[str, int | float | str]) -> None:
         """Inject one fault."""
-        stage = self.stage
         if stage.over:
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))

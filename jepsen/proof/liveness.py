@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.operation import TERMINAL, OperationState
@@ -27,13 +28,14 @@ LOOK_EVERY_NS = 100 * MILLISECOND
 
 
 class Liveness:
-    def __init__(self, world: World, stage: Stage, load: Load) -> None:
-        self._nodes = len(world.names)
+    def __init__(self, world: World, stage: Stage, load: Load, nodes: int) -> None:
+        self._nodes = nodes
         self.alive_ns = 0
         """Time from healing to full recovery."""
         self._world = world
         self._stage = stage
         self._load = load
+        self._upgrader = Client(world, "upgrader")
 
     # -- recovery -----------------------------------------------------------------------------------
 
@@ -80,6 +82,10 @@ class Liveness:
             return why
         leader = self._world.leader()
         assert leader is not None
+        if self._world.incarnation > 1 and leader.levels.level < SUPPORTED_LEVEL:
+            if self._upgrader.job is None:
+                self._upgrader.call("cluster.upgrade", at=leader.name, once=True)
+            return "restored commands may be waiting for the upgrade"
         wanted = [client.job for client in (*self._load.clients, *self._stage.others) if client.job is not None]
         if wanted or not self._load.at_rest:
             return f"client requests are still pending: {wanted}"
@@ -124,6 +130,7 @@ class Liveness:
         term = leader.raft.current_term
         self._load.start()
         world.run_for(duration_ns)
+        self._stage.wake_sleepers()
         self._load.stop()
         self._until(self._not_yet)
         now = world.leader()

@@ -25,8 +25,10 @@ class Looks(Observer):
         self._held: dict[str, LogImage] = {}
 
     def on_answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
-        """A client that waits for completion gets DONE only once the command has finished."""
+        """A client that waits for completion gets DONE only once the command has finished. Garbage is refused."""
         job = invocation.job
+        if job.kind is Kind.GARBAGE and isinstance(answer, Answer) and answer.status != AnswerStatus.REFUSED:
+            raise PropertyViolated("garbage is refused", f"{job.name} was answered with {answer}")
         if job.kind is not Kind.SUBMIT or job.wait != Wait.DONE or not isinstance(answer, Answer):
             return
         if answer.status == AnswerStatus.DONE and answer.state not in _ENDS:

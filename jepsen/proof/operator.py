@@ -80,9 +80,11 @@ class Operator:
     def add(self, *, absent: bool = False) -> bool:
         """Add a learner and promote it; False if that cannot start. An ``absent`` node is never started."""
         names = self._new_nodes(1, absent=absent)
-        changes = [Change(ChangeKind.ADD_VOTER, name) for name in names]
-        promotion = Step(changes, lambda configuration: set(names) <= set(configuration.voters))
-        return bool(names) and self._begin([_learning(names), promotion])
+        return bool(names) and self._begin([_learning(names), _promotion(names)])
+
+    def promote(self, names: list[str]) -> None:
+        """Make these members voters, one after another."""
+        self._begin([_promotion([name]) for name in names], within_ns=REPAIR_PATIENCE_NS)
 
     def remove(self, name: str) -> bool:
         """Take a member out; where too few would be left, put a new one in its place."""
@@ -182,6 +184,11 @@ class Operator:
 def _learning(names: list[str]) -> Step:
     changes = [Change(ChangeKind.ADD_LEARNER, name, peer_address(name)) for name in names]
     return Step(changes, lambda configuration: set(names) <= set(configuration.members))
+
+
+def _promotion(names: list[str]) -> Step:
+    changes = [Change(ChangeKind.ADD_VOTER, name) for name in names]
+    return Step(changes, lambda configuration: set(names) <= set(configuration.voters))
 
 
 def _removal(names: list[str]) -> Step:

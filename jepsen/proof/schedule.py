@@ -10,6 +10,7 @@ from random import Random
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND
 from ..sim.streams import stream
 from .faults import KINDS
@@ -56,11 +57,26 @@ HOLDERS = 3
 HOLDERS_EVERY = 16
 """Every sixteenth seed has holders of scopes, and their faults in addition to the others."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
+DISASTERS = ("cluster.restore", "cluster.force")
+EXTRAS = {
+    "operator.backlog": 0.2,
+    "operator.lagging-node": 0.1,
+    "operator.many-claims": 0.1,
+    "clients.garbage": 0.2,
+    "clients.subscribers": 0.15,
+    "clients.late-retry": 0.2,
+    "cluster.upgrade": 0.7,
+    **dict.fromkeys(DISASTERS, 0.1),
+}
+"""The share of runs that have one fault of these kinds, in addition to the others."""
+HORIZON_S = 20
+"""Of the keyed resource, in half of the runs whose clocks are right. A wrong majority can stop cluster time."""
 
 DIRECTED = {
     **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
     **{name: Focus(hard_state=name) for name in sorted(HARD_STATES)},
     "observed.stale-holder": Focus("holder.pause", {"holders": HOLDERS}),
+    "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
 DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
 """Reserved: each has only one kind of fault, or a fixed starting state, and can be replayed like any other seed."""
@@ -88,6 +104,11 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         if needed not in settings["resources"].split():
             settings["resources"] += f" {needed}"
     faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)
+    if focus is NO_FOCUS:
+        faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
+        faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
+    if settings["skew_s"] > 1 or any(fault.kind.startswith("clock.") for fault in faults):
+        settings["horizon_s"] = 0
     if holders:
         # Spread out, because at the usual pace the cluster is seldom available long enough for a lease to expire.
         faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
@@ -113,9 +134,15 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
     return tuple(faults)
 
 
+def _extras(random: Random, safety_ns: int, *, disasters: bool) -> tuple[Fault, ...]:
+    """They come after the first election. Holders have a restore of their own."""
+    names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in DISASTERS)]
+    return tuple(Fault(random.randint(safety_ns // 4, safety_ns), name, KINDS[name].draw(random)) for name in names)
+
+
 def _subset(random: Random) -> list[str]:
     """Choose three to eight kinds by weight, including those in ``OFTEN`` with their probability."""
-    names = [name for name in KINDS if name not in HOLDER_KINDS]
+    names = [name for name in KINDS if name not in HOLDER_KINDS and name not in EXTRAS]
     wanted = random.randint(3, 8)
     chosen = [name for name, share in OFTEN.items() if random.random() < share]
     while len(chosen) < wanted:
@@ -155,4 +182,6 @@ def _settings(random: Random) -> dict[str, Any]:
         "retention_s": random.choice((0, 300)),
         "on_dead": random.choice(("continue", "block")),
         "queryable": random.choice((0, 1)),
+        "level": random.choice((1, 2, *[SUPPORTED_LEVEL] * 6)),
+        "horizon_s": random.choice((0, HORIZON_S)),
     }

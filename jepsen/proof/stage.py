@@ -11,19 +11,21 @@ from typing import TYPE_CHECKING, Any
 from ...raft.core.events import Role, RoleChange
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.ports import Wait
-from ..invariants import DiskFate, all_properties
+from ..invariants import DiskFate, Properties, all_properties
 from ..sim.clients import Client
 from ..sim.disk import SimDisk
 from .contenders import Contenders
 from .damage import clear_faults, rot_somewhere
 from .looks import Looks
 from .operator import Operator
+from .subscribers import Subscribers
 from .tally import Tally
 
 if TYPE_CHECKING:
     from ..sim.node import SimNode
     from ..sim.resource import OutsideResource
     from ..sim.world import World
+    from .disaster import Disaster
 
 Links = list[tuple[str, str]]
 SUPERVISOR_EVERY_NS = 700 * MILLISECOND
@@ -40,9 +42,10 @@ def between(one: list[str], other: list[str]) -> Links:
 class Stage:
     """``happened`` counts faults by kind. Actions are immediate unless they take a delay."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, previous: Stage | None = None) -> None:
+        """``previous`` is the stage of the incarnation before, whose counts and properties carry over."""
         self.world = world
-        self.happened: Counter[str] = Counter()
+        self.happened: Counter[str] = previous.happened if previous else Counter()
         self.operator = Operator(self)
         self.contenders = Contenders(world, self.happened)
         self.looks = Looks(self)
@@ -50,12 +53,17 @@ class Stage:
         """True after the fault phase, which cancels delayed actions."""
         self.damaged: dict[str, None] = {}
         """Nodes with permanently damaged disks. The others always form a quorum."""
-        self.properties = all_properties(world)
-        self.tally = Tally(self.properties.ledger)
-        self.properties.add(self.tally)
+        self.properties: Properties = previous.properties if previous else all_properties(world)
+        self.tally: Tally = previous.tally if previous else Tally(self.properties.ledger)
+        if previous is None:
+            self.properties.add(self.tally)
         world.hooks.add(self.looks)
-        self.others: list[Client] = []
+        self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
+        self.disaster: Disaster | None = None
+        self.others: list[Client] = previous.others if previous else []
         """Clients beside those of the load, each with one job."""
+        self.sleepers: list[Client] = []
+        """Clients that missed an answer, and retry only at the end of the run."""
         self.put_back: dict[str, None] = {}
         """Nodes restored from an old copy. The leader detects the lost entries and stops them on every start, so the
         operator must replace them."""
@@ -67,6 +75,8 @@ class Stage:
         """Nodes that a fault keeps down."""
         self._refusals: Counter[str] = Counter()
         self._supervising = False
+        self._destroyed: set[str] = set()
+        """Nodes of a lost cluster that the recovered one does not use."""
 
     # -- targets ------------------------------------------------------------------------------------
 
@@ -175,6 +185,11 @@ class Stage:
         self.others.append(client)
         return client
 
+    def wake_sleepers(self) -> None:
+        for client in self.sleepers:
+            self.others.append(client)
+            client.wake()
+
     # -- links --------------------------------------------------------------------------------------
 
     def links_of(self, name: str) -> Links:
@@ -269,7 +284,7 @@ class Stage:
         return self._refusals[name] >= REFUSALS_MAX
 
     def is_off(self, name: str) -> bool:
-        return name in self.operator.absent or self.given_up(name)
+        return name in self.operator.absent or name in self._destroyed or self.given_up(name)
 
     def retire(self) -> None:
         """Stop supervising, and kill the nodes that are no longer members."""
@@ -350,10 +365,35 @@ class Stage:
 
     # -- the end ------------------------------------------------------------------------------------
 
+    def recover(self, disaster: Disaster) -> Stage:
+        """Lose the cluster, and return the stage of the next incarnation, whose nodes are still down."""
+        world = self.world
+        self.happened[disaster.kind] += 1
+        world.lose_cluster()
+        self._undo_faults()
+        self._supervising = False
+        for procedure in self.operator.procedures:
+            procedure.ended = True
+        for client in (*self.others, *self.sleepers):
+            client.abandon()
+        world.hooks.remove(self.looks)
+        world.run_for(disaster.down_ns)
+        recovery = disaster.recover(world)
+        self.properties.begin_incarnation(recovery.last_index, recovery.last_term, forced=recovery.forced)
+        world.network.set(self._base)
+        stage = Stage(world, self)
+        stage._destroyed = set(world.names) - set(recovery.members)
+        stage.operator.promote(list(recovery.members))
+        return stage
+
     def heal(self) -> None:
         """Undo everything that can be undone, and start whatever does not run."""
+        self.world.note("healed")
+        self._undo_faults()
+        self.supervise()
+
+    def _undo_faults(self) -> None:
         world = self.world
-        world.note("healed")
         self.over = True
         self.contenders.heal()
         # A healthy network never delays a message long enough to cause an election.
@@ -377,4 +417,3 @@ class Stage:
                 if host.node.process.paused:
                     world.resume(host.name)
         self._held.clear()
-        self.supervise()

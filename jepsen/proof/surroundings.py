@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from dataclasses import replace
 
+from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND, Options
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ...raft.handlers import Permanent, Retryable
 from ...raft.outbox.codec import Retention
 from ...raft.ports import Attempt, Guarantee
+from ..sim.application import Application
 from ..sim.resource import ResourceSpec
 from ..sim.settings import DiskSettings, NetworkSettings, ResourceSettings
 from ..sim.streams import stream
@@ -19,6 +22,8 @@ from .plan import Parameters, Plan
 POLICY = RetryPolicy(max_attempts=6, backoff_ns=50 * MILLISECOND, backoff_max_ns=2 * SECOND)
 ACTIVATION = ActivationPolicy(required=True, timeout_ns=10 * SECOND)
 WAYS = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
+KEY_MARGIN_NS = 100 * SECOND
+"""A keyed resource remembers ids for this long beyond the horizon, which is more than any call is delayed."""
 PERMANENT_SHARE = 0.2
 """Of the commands that fail at all."""
 
@@ -38,7 +43,9 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
     return credit
 
 
-def specs(names: str, share: float, on_dead: str = "continue", queryable: bool = False) -> list[ResourceSpec]:
+def specs(
+    names: str, share: float, on_dead: str = "continue", queryable: bool = False, horizon_ns: int = 0
+) -> list[ResourceSpec]:
     effects = {"credit": failing(share)}
     known = {
         "ledger": ResourceSpec("ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=WAYS),
@@ -49,10 +56,14 @@ def specs(names: str, share: float, on_dead: str = "continue", queryable: bool =
         "naked": ResourceSpec("naked", effects, Guarantee.NAKED, 3, 1, POLICY, ACTIVATION, WAYS),
     }
     dispatch = DispatchPolicy(on_dead=OnDead(on_dead))
-    return [
-        known[name]._replace(dispatch=dispatch, queryable=queryable and known[name].guarantee is Guarantee.FENCED)
-        for name in names.split()
-    ]
+    known = {
+        name: spec._replace(dispatch=dispatch, queryable=queryable and spec.guarantee is Guarantee.FENCED)
+        for name, spec in known.items()
+    }
+    if horizon_ns:
+        limited = replace(dispatch, horizon_ns=horizon_ns)
+        known["keyed"] = known["keyed"]._replace(dispatch=limited, key_lifetime_ns=horizon_ns + KEY_MARGIN_NS)
+    return [known[name] for name in names.split()]
 
 
 def options_of(settings: Parameters) -> Options:
@@ -85,7 +96,10 @@ def world_of(plan: Plan) -> World:
             float(settings["failing"]),
             str(settings.get("on_dead", "continue")),
             bool(settings.get("queryable", 0)),
+            int(settings.get("horizon_s", 0)) * SECOND,
         ),
+        application=Application,
+        level=int(settings.get("level", SUPPORTED_LEVEL)),
         retention=Retention(int(settings.get("retention_s", 0)) * SECOND, 0),
         network=NetworkSettings(delay_spread_ns=int(settings["delay_spread_us"]) * 1000),
         disk=DiskSettings(

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from typing import Any
 
-from ...raft.core.entry import Snapshot
+from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Accepted, ChangeConfiguration, Effects, EntriesRead, Event, Persist, Role
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries
@@ -22,6 +23,7 @@ OBSERVED = (
     "observed.joint",
     "observed.read-back",
     "observed.stale-holder",
+    "observed.upgrade",
 )
 """Events that faults cause indirectly. Coverage counts and requires them like faults. A read-back is an entry read from
 disk for a follower; a stale holder is a former holder whose write was refused."""
@@ -31,6 +33,7 @@ class Tally(Property):
     """Uses the property hooks for counting, and checks nothing."""
 
     name = "tally"
+    spans_incarnations = True
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -52,6 +55,10 @@ class Tally(Property):
     def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
         if write.compact_to:
             self.happened["observed.compaction"] += 1
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        if entries[0].index <= node.node.applier.cluster.state.level_index > 1:
+            self.happened["observed.upgrade"] += 1
 
     def restored(self, node: ObservedNode, snapshot: Snapshot) -> None:
         self.happened["observed.install"] += 1

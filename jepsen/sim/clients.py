@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.errors import FencepostError, NotLeader
+from ...raft.core.errors import FencepostError, NotLeader, OutcomeUnknown
 from ...raft.core.errors import Outcome as OutcomeOf
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.outbox.codec import Command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
+from ...transport.client.uncertainty import after_unknown
+from ...transport.codec import ErrorBody, error_of
 from .jobs import Fate, Invocation, Job, Kind, Reply
 from .node import SimNode, node_at
 from .streams import stream
@@ -66,6 +68,8 @@ class Client:
         self.random = stream(world.seed, f"client {name}").random
         """For latency and routing; the workload has its own stream."""
         self.connection: SimConnection | None = None
+        self.asleep = False
+        """While this is set, the client sends a job's first request, but hears no answer and does not retry."""
         self._invocation: Invocation | None = None
         self._backoff_ns = BACKOFF_NS
 
@@ -94,8 +98,16 @@ class Client:
         )
         return self._begin(job, at)
 
+    def repeat(self, command: Command, wait: Wait, *, at: str) -> Job:
+        """Submit a command again, to hear what became of it. Not retried."""
+        job = Job(self.name, Kind.SUBMIT, command.operation_id, encode(command), command.resource, wait=wait, once=True)
+        return self._begin(job, at)
+
+    def submit_garbage(self, data: bytes, *, at: str) -> Job:
+        return self._begin(Job(self.name, Kind.GARBAGE, f"garbage {data!r}", data, once=True), at)
+
     def propose(self, name: str, data: bytes, *, at: str = "") -> Job:
-        """Propose an entry built by :mod:`.registers`."""
+        """Propose an entry for the application's state machine."""
         return self._begin(Job(self.name, Kind.PROPOSE, name, data=data), at)
 
     def read(self, key: str, *, consistency: str = "linearizable", at: str = "", name: str = "") -> Job:
@@ -104,9 +116,20 @@ class Client:
         job = Job(self.name, Kind.READ, name or f"read {key}", method="registers.read", parameters=parameters)
         return self._begin(job, at)
 
-    def call(self, method: str, *, at: str = "", **parameters: Any) -> Job:
-        """Call any method of a node. Not retried if the outcome is unknown."""
-        return self._begin(Job(self.name, Kind.CALL, method, method=method, parameters=parameters), at)
+    def call(self, method: str, *, at: str = "", once: bool = False, **parameters: Any) -> Job:
+        """Call any method of a node. Not retried if the outcome is unknown, and with ``once`` not at all."""
+        return self._begin(Job(self.name, Kind.CALL, method, method=method, parameters=parameters, once=once), at)
+
+    def abandon(self) -> None:
+        """Give up the running job, if any, without calling its ``then``."""
+        if self.job is not None:
+            self.job.then = self._invocation = None
+            self._end(self.job, Fate.UNKNOWN, None)
+
+    def wake(self) -> None:
+        self.asleep = False
+        if self.job is not None and self._invocation is None:
+            self._retry(self.job)
 
     def _begin(self, job: Job, at: str) -> Job:
         if self.job is not None:
@@ -149,7 +172,7 @@ class Client:
         if name in world.clients_cut:
             return
         service, send, delay_ns = node.service, node.process.loop.call_after_ns, self.latency_ns()
-        if job.kind is Kind.SUBMIT:
+        if job.kind in (Kind.SUBMIT, Kind.GARBAGE):
             send(delay_ns, service.submit, connection, [SubmitRequest(request_id, int(job.wait), job.data)])
         elif job.kind is Kind.PROPOSE:
             send(delay_ns, service.propose, connection, [ProposeRequest(request_id, job.data)])
@@ -171,7 +194,7 @@ class Client:
                 self._unanswered(self._invocation)
 
     def on_answers(self, connection: SimConnection, answers: Sequence[Answer | Reply]) -> None:
-        if connection is not self.connection:
+        if connection is not self.connection or self.asleep:
             return
         for answer in answers:
             invocation = self._invocation
@@ -208,7 +231,7 @@ class Client:
             self.leader_hint = invocation.node
             self._end(job, Fate.DONE, answer)
         elif status == AnswerStatus.REFUSED:
-            self._end(job, Fate.REFUSED, answer)
+            self._end(job, _fate_of_refusal(job, answer), answer)
         elif status == AnswerStatus.UNKNOWN and (job.kind is Kind.PROPOSE or answer.state == OperationState.IN_DOUBT):
             self._end(job, Fate.UNKNOWN, answer)
         else:
@@ -229,6 +252,10 @@ class Client:
             self._end(job, Fate.UNKNOWN if error.outcome is OutcomeOf.UNKNOWN else Fate.REFUSED, reply)
 
     def _retry(self, job: Job) -> None:
+        if job.once:
+            self._end(job, Fate.UNKNOWN, None)
+        if job.once or self.asleep:
+            return
         pause_ns = int(self.random() * self._backoff_ns) + MILLISECOND
         self._backoff_ns = min(2 * self._backoff_ns, BACKOFF_MAX_NS)
         self.world.outside.call_after_ns(pause_ns, self._request, job)
@@ -240,3 +267,12 @@ class Client:
         self.job = None
         if job.then is not None:
             job.then()
+
+
+def _fate_of_refusal(job: Job, answer: Answer) -> Fate:
+    """By the shipped clients' rule for a refusal that follows a request with an unknown outcome."""
+    earlier = [each.answer for each in job.tries[:-1] if each.boot]
+    unknown = any(not isinstance(each, Answer) or each.status == AnswerStatus.UNKNOWN for each in earlier)
+    refusal = error_of(ErrorBody(answer.code, answer.detail, OutcomeOf.REFUSED, [], ""))
+    error = after_unknown(OutcomeUnknown("no answer") if unknown else None, refusal)
+    return Fate.UNKNOWN if isinstance(error, OutcomeUnknown) else Fate.REFUSED

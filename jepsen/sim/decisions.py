@@ -1,6 +1,7 @@
-"""An operator who periodically cancels, redrives or resolves a command.
+"""An operator who cancels, redrives, discards and resolves commands.
 
-Resolutions are always correct: the operator waits until no attempt can still arrive, then checks the resource.
+Resolutions are always correct: the operator checks the resource, and says "not applied" only if no attempt can still
+arrive.
 """
 
 from __future__ import annotations
@@ -19,50 +20,60 @@ if TYPE_CHECKING:
 PAUSE_NS = 1500 * SECOND // 1000
 """The mean time between two decisions."""
 RESOLVE_AFTER_NS = 60 * SECOND
-"""How long a command must have been in doubt, in cluster time. No request is in flight for longer."""
+"""When a command has been in doubt for this long in cluster time, the leader has given up querying its resource."""
+
+Request = tuple[str, dict[str, Any]]
+"""A method, and its parameters besides the id."""
 
 
 class Decisions:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, client: Client | None = None) -> None:
         self._world = world
-        self.client = Client(world, "operator")
-        self._random = stream(world.seed, "decisions").random
+        self.client = client or Client(world, "operator")
+        self._random = stream(world.seed, "decisions" if client is None else f"decisions of {client.name}").random
 
     def pause_ns(self) -> int:
         return int(2 * PAUSE_NS * self._random())
 
-    def act(self) -> None:
-        leader = self._world.leader()
-        if leader is not None and self.client.job is None and (decided := self._decide(leader)):
-            method, parameters = decided
-            self.client.call(method, timeout_s=3.0, **parameters)
+    def act(self, *, cancels: float = 0.6) -> None:
+        """Decide about one of the most recent commands, which are the ones still changing state.
 
-    def _decide(self, leader: SimNode) -> tuple[str, dict[str, Any]] | None:
-        """Pick among the most recent commands, which are the ones still changing state."""
+        ``cancels`` is the probability that a command that is still waiting or running is cancelled.
+        """
+        leader = self._world.leader()
+        if leader is None or self.client.job is not None:
+            return
         operations = [each for each in leader.machine.in_order[-60:] if each.state not in FINAL]
         if not operations:
-            return None
+            return
         operation = operations[int(self._random() * len(operations))]
+        request = self._decide(leader, operation, cancels)
+        if request is not None:
+            method, parameters = request
+            # "Not applied" is true only now, so it is not sent again later.
+            once = parameters.get("as") == "failed"
+            at = leader.name if once else ""
+            self.client.call(method, at=at, once=once, id=operation.operation_id, timeout_s=3.0, **parameters)
+
+    def _decide(self, leader: SimNode, operation: Operation, cancels: float) -> Request | None:
         drawn = self._random()
-        if operation.state is OperationState.DEAD:
-            if drawn < 0.3 and self._was_applied(operation):
-                return "command.resolve", {"id": operation.operation_id, "as": "done", "note": "looked"}
-            if drawn < 0.3:
-                return "command.discard", {"id": operation.operation_id, "note": "of no use"}
-            return "command.redrive", {"id": operation.operation_id, "note": "once more"}
-        if operation.state is OperationState.IN_DOUBT:
-            return self._resolve(leader, operation)
-        if drawn < 0.6:
-            return "command.cancel", {"id": operation.operation_id, "note": "no longer wanted"}
-        return None
-
-    def _resolve(self, leader: SimNode, operation: Operation) -> tuple[str, dict[str, Any]] | None:
-        since_ns = leader.loop.cluster_time_ns() - operation.history[-1].time_ns
-        if operation.resource not in self._world.resources or since_ns < RESOLVE_AFTER_NS:
-            return None
-        outcome = "done" if self._was_applied(operation) else "failed"
-        return "command.resolve", {"id": operation.operation_id, "as": outcome, "note": "looked"}
-
-    def _was_applied(self, operation: Operation) -> bool:
         resource = self._world.resources.get(operation.resource)
-        return resource is not None and (operation.resource, operation.operation_id) in resource.store.first
+        applied = resource is not None and (operation.resource, operation.operation_id) in resource.store.effects
+        if applied and (operation.state in (OperationState.DEAD, OperationState.IN_DOUBT) or drawn > 0.9):
+            return "command.resolve", {"as": "done", "note": "looked"}
+        if operation.state is OperationState.DEAD:
+            if self._world.incarnation > 1 and resource is not None and resource.expects(operation.operation_id):
+                return None  # The lost cluster had redriven it.
+            return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else ("command.redrive", {"note": "again"})
+        if operation.state is OperationState.IN_DOUBT:
+            settled = self._no_attempt_can_arrive(leader, operation)
+            return ("command.resolve", {"as": "failed", "note": "looked"}) if settled else None
+        return ("command.cancel", {"note": "no longer wanted"}) if drawn < cancels else None
+
+    def _no_attempt_can_arrive(self, leader: SimNode, operation: Operation) -> bool:
+        resource = self._world.resources.get(operation.resource)
+        if resource is None or resource.expects(operation.operation_id):
+            return False
+        if resource.spec.queryable:  # The leader's own query could start another attempt at any moment.
+            return leader.loop.cluster_time_ns() - operation.history[-1].time_ns >= RESOLVE_AFTER_NS
+        return not any(node.leads or node.runtime.unfinished for node in self._world.up() if node is not leader)

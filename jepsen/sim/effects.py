@@ -21,9 +21,16 @@ class SimRuntime:
     def __init__(self, node: SimLoop, effects: SimLoop) -> None:
         self._node = node
         self._effects = effects
+        self.unfinished = 0
+        """Pieces of work that may still call a resource."""
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        self._effects.call_soon(lambda: self._effects.create_task(carry(work, done, self._node)))
+        def finished(result: Any, error: BaseException | None) -> None:
+            self.unfinished -= 1
+            done(result, error)
+
+        self.unfinished += 1
+        self._effects.call_soon(lambda: self._effects.create_task(carry(work, finished, self._node)))
 
     async def close(self) -> None:
         self._effects.die()
@@ -100,7 +107,7 @@ class ResourceClient:
 
         request = Request(kind, self._node, self._boot, token, holder, attempts, thread.agenda.now_ns, reply)
         # Scheduled outside the process, so that the call arrives even if the process dies.
-        self._outside.outside.call_after_ns(self._latency_ns(), self._outside.arrive, request)
+        self._outside.send(request, self._latency_ns())
         timeout = ResourceUnavailable(f"no answer within {settings.patience_ns / 1e9:g} s from resource {self.name!r}")
         timer = thread.call_after_ns(settings.patience_ns, settle, None, timeout)
         try:

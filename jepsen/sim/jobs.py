@@ -21,6 +21,8 @@ class Kind(StrEnum):
     """A read of a register or a list."""
     CALL = "call"
     """Any other method call."""
+    GARBAGE = "garbage"
+    """A submission that is not a command, and must be refused."""
 
 
 class Fate(StrEnum):
@@ -76,6 +78,8 @@ class Job:
     wait: Wait = Wait.COMMITTED
     method: str = ""
     parameters: dict[str, Any] = field(default_factory=dict)
+    once: bool = False
+    """Whether the client gives up after its first request."""
     tries: list[Invocation] = field(default_factory=list)
     begun_ns: int = 0
     ended_ns: int = 0

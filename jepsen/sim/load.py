@@ -67,6 +67,14 @@ class Load:
         """Start no new jobs; running ones finish."""
         self._epoch += 1
 
+    def abandon(self) -> None:
+        """Stop, and give up the running jobs."""
+        self.stop()
+        for client in self.clients:
+            client.abandon()
+        if self.decisions is not None:
+            self.decisions.client.abandon()
+
     @property
     def at_rest(self) -> bool:
         decided = self.decisions is None or self.decisions.client.job is None

@@ -32,6 +32,7 @@ class Network:
         self.names = names
         """Shared with the world, which appends new nodes."""
         self.hooks = hooks
+        self._stale_epoch = 0
         self.links: dict[tuple[str, str], Link] = {}
         self.counts = {"lost": 0, "copied": 0, "kept": 0, "damaged": 0, "encoded": 0, "refused": 0, "stale": 0}
         self.running: dict[str, SimTransport] = {}
@@ -111,7 +112,7 @@ class Network:
         if settings.stale and self._random() < settings.stale:
             counts["kept"] += 1
             after_ns = self._chance.randint(settings.stale_min_ns, settings.stale_max_ns)
-            self.outside.call_after_ns(after_ns, self._deliver_stale, link, message)
+            self.outside.call_after_ns(after_ns, self._deliver_stale, link, message, self._stale_epoch)
         if link.stream is not None:
             self._send_bytes(link, encode_message(message), message)
             return
@@ -142,10 +143,14 @@ class Network:
             link.arrived_at_ns = arrives_ns = max(arrives_ns, link.arrived_at_ns)
         self._agenda.put(arrives_ns, Handle(link.loop, link.deliver, (link.epoch, message)))
 
-    def _deliver_stale(self, link: Link, message: Message) -> None:
+    def forget_stale(self) -> None:
+        """Drop the old duplicates. The handshake keeps one incarnation's messages from the next."""
+        self._stale_epoch += 1
+
+    def _deliver_stale(self, link: Link, message: Message, epoch: int) -> None:
         """Deliver an old duplicate, even if its connection has since closed."""
         receiver = self.running.get(link.to)
-        if receiver is not None and not link.blocked:
+        if receiver is not None and not link.blocked and epoch == self._stale_epoch:
             self.counts["stale"] += 1
             receiver.loop.call_soon(self._receive_stale, receiver, link.source, message)
 

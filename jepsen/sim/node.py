@@ -19,7 +19,6 @@ from .clock import SimClock
 from .disk_workers import DiskWorker, LogWriter, SimRunner
 from .effects import QueryableClient, ResourceClient, SimRuntime
 from .process import Process
-from .registers import Registers
 from .transport import SimTransport
 
 if TYPE_CHECKING:
@@ -51,6 +50,7 @@ class SimNode(AssembledNode):
     raft: SimRaft
     writer: LogWriter
     transport: SimTransport
+    runtime: SimRuntime
     resources: Mapping[str, ResourceClient]
 
     def __init__(self, world: World, host: Host, process: Process) -> None:
@@ -58,7 +58,7 @@ class SimNode(AssembledNode):
         self.host = host
         self.process = process
         self._world = world
-        self.registers = Registers()
+        self.registers = world.application()
         self.effects_thread = process.thread()
         self.runners: dict[str, SimRunner] = {}
         directory = DataDirectory.open(
@@ -66,6 +66,7 @@ class SimNode(AssembledNode):
             cluster_id=CLUSTER_ID,
             node_id=host.name,
             voters=host.voters,
+            incarnation=world.incarnation,
             disk=host.disk,
             entropy=host.chance.randbytes,
             reserve_bytes=world.disk_settings.reserve_bytes,
@@ -96,6 +97,7 @@ class SimNode(AssembledNode):
             dispatch_policies={spec.name: spec.dispatch for spec in specs},
             retention=world.retention,
             segment_bytes=world.disk_settings.segment_bytes,
+            initial_level=world.level,
         )
         super().__init__(ports, settings)
         self.disk_workers: list[DiskWorker] = [self.writer, *self.runners.values()]

@@ -94,6 +94,11 @@ class Hooks:
             if name != "failed":
                 callbacks.clear()
 
+    def remove(self, observer: Observer) -> None:
+        for name, callbacks in vars(self).items():
+            if name != "failed" and getattr(observer, name) in callbacks:
+                callbacks.remove(getattr(observer, name))
+
     def add(self, observer: Observer) -> None:
         for name, callbacks in vars(self).items():
             if name != "failed" and getattr(type(observer), name) is not getattr(Observer, name):

@@ -69,8 +69,7 @@ class Registers:
 
         return chunks()
 
-    @staticmethod
-    def prepare(chunks: Iterable[bytes]) -> tuple[int, dict[str, Any]]:
+    def prepare(self, chunks: Iterable[bytes]) -> tuple[int, dict[str, Any]]:
         """Raises :class:`StorageCorrupt`."""
         lines = b"".join(chunks).splitlines()
         try:

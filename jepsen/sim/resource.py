@@ -6,6 +6,7 @@ A call in flight arrives even if its process has died. If a newer leader was ele
 from __future__ import annotations
 
 import hashlib
+from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
@@ -43,6 +44,8 @@ class ResourceSpec(NamedTuple):
     dispatch: DispatchPolicy = DispatchPolicy()
     queryable: bool = False
     """Whether it answers queries about operations. Needs a fence, or an attempt could arrive after the answer."""
+    key_lifetime_ns: int = 0
+    """How long a keyed resource remembers an operation id; 0 for ever."""
 
 
 def payload_digest(payload: bytes) -> bytes:
@@ -141,6 +144,10 @@ class OutsideResource:
         """Incremented when all connections break."""
         self._open: dict[Request, None] = {}
         self._held: list[Request] = []
+        self._expected: dict[Request, None] = {}
+        """Calls that were sent, and neither executed nor dropped yet."""
+        self._keys: deque[tuple[int, str]] = deque()
+        """(expiry, operation id) of the keys that will be forgotten."""
         self.inner = FakeResource(
             spec.name,
             spec.effects,
@@ -167,6 +174,8 @@ class OutsideResource:
         """Break all connections. A call in flight may still execute, but gets no answer."""
         self._note("restarted")
         self.hanging = False
+        for request in self._held:
+            self._expected.pop(request, None)
         self._held.clear()
         self._break_connections()
 
@@ -213,14 +222,23 @@ class OutsideResource:
 
     # -- calls --------------------------------------------------------------------------------------
 
+    def send(self, request: Request, latency_ns: int) -> None:
+        self._expected[request] = None
+        self.outside.call_after_ns(latency_ns, self.arrive, request)
+
+    def expects(self, operation_id: str) -> bool:
+        """Whether a call with this operation is on its way."""
+        return any(each.operation_id == operation_id for request in self._expected for each in request.attempts)
+
     def arrive(self, request: Request) -> None:
+        self._expected.pop(request, None)
         if request.node in self.unreached:
             return
         if self.store.down:
             away = ResourceUnavailable(f"resource {self.name!r} is down", outcome=OutcomeOf.RETRY)
             request.reply(None, away)
             return
-        self._open[request] = None
+        self._open[request] = self._expected[request] = None
         if self.hanging:
             self._held.append(request)
         else:
@@ -232,6 +250,7 @@ class OutsideResource:
 
     def _act(self, request: Request, connections: int) -> None:
         """Execute a call atomically and answer it."""
+        self._expected.pop(request, None)
         if connections != self._connections and self._chance.random() < 0.5:
             return  # After a reset, half of the calls are dropped and half execute unanswered.
         result: Any = None
@@ -239,7 +258,7 @@ class OutsideResource:
         inner = self.inner
         try:
             if request.kind == "execute":
-                result = _run_now(inner.execute(request.token, request.holder, request.attempts))
+                result = self._execute(request)
             elif request.kind == "claim":
                 result = _run_now(inner.claim(request.token, request.holder))
             elif request.kind == "query":
@@ -259,6 +278,16 @@ class OutsideResource:
             result, error = None, ResourceUnavailable(f"resource {self.name!r}: connection reset")
         if request.node not in self.unreached:
             request.reply(result, error)
+
+    def _execute(self, request: Request) -> list[AttemptOutcome]:
+        now_ns, store, keys = self.outside.agenda.now_ns, self.store, self._keys
+        while keys and keys[0][0] <= now_ns:
+            store.first.pop((self.name, keys.popleft()[1]), None)
+        before = len(store.effects)
+        outcomes = _run_now(self.inner.execute(request.token, request.holder, request.attempts))
+        if lifetime_ns := self.spec.key_lifetime_ns:
+            keys.extend((now_ns + lifetime_ns, operation_id) for _, operation_id in store.effects[before:])
+        return outcomes
 
     def _record(self, request: Request, result: Any, error: FencepostError | None) -> None:
         zombie = request.kind not in READ_ONLY and request.token < self._newest_token()

@@ -15,6 +15,7 @@ from typing import Any, Self
 from ...raft.core.configuration import Change, Configuration
 from ...raft.core.errors import CommittedConflict, FencepostError, StateDiverged, StateMiscounted, StorageError
 from ...raft.core.events import Role, RoleChange, Transition
+from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND, Options
 from ...raft.core.token import FencingToken
 from ...raft.node.loop import RaftLoop
@@ -29,6 +30,7 @@ from .node import CLUSTER_ID, SimNode
 from .observer import Hooks, Observer
 from .process import Process
 from .quiet import logging_to
+from .registers import Registers
 from .resource import OutsideResource, ResourceCall, ResourceSpec
 from .settings import DiskSettings, NetworkSettings
 from .streams import stream
@@ -55,8 +57,15 @@ class World:
         disk: DiskSettings | None = None,
         observers: Sequence[Observer] = (),
         retention: Retention = Retention(),  # noqa: B008 - immutable
+        level: int = SUPPORTED_LEVEL,
+        application: Callable[[], Registers] = Registers,
     ) -> None:
+        self.application = application
+        """Makes a node's state machine for plain proposals."""
         self.retention = retention
+        self.level = level
+        """The feature level with which a new cluster starts."""
+        self.incarnation = 1
         self.seed = seed
         self.options = options or Options()
         self.disk_settings = disk or DiskSettings()
@@ -309,6 +318,16 @@ class World:
             node.writer.close()
             node.directory.close()
             self._ended(node.host, why)
+
+    def lose_cluster(self) -> None:
+        """Destroy every process and disk. Calls on their way to resources still arrive."""
+        self.note("the cluster is lost")
+        for name, host in self.hosts.items():
+            self.kill(name)
+            host.disk.wipe()
+            host.voters, host.refused = (), None
+        self.network.forget_stale()
+        self.incarnation += 1
 
     # -- signals and delays -------------------------------------------------------------------------
 

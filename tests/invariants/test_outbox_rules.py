@@ -15,6 +15,7 @@ from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox import bookkeeping, lifecycle
 from fencepost.raft.outbox.codec import (
     Activation,
+    Cancel,
     Command,
     Dispatch,
     DispatchRow,
@@ -63,9 +64,9 @@ class Tale:
 
 
 @contextmanager
-def begun() -> Iterator[Tale]:
+def begun(**options: Any) -> Iterator[Tale]:
     """One command is submitted and the leader of term 2 is active."""
-    with scene() as it:
+    with scene(**options) as it:
         tale = Tale(it)
         tale.submit()
         tale.activate(OLD)
@@ -205,3 +206,26 @@ def test_what_is_in_doubt_at_a_naked_resource_is_not_begun_anew(monkeypatch: pyt
         monkeypatch.setitem(TAKE_OVER_BY_GUARANTEE, "naked", Trigger.TAKE_OVER)
         with it.breaks(OutboxRules, "and is Standing.*committed.*should be Standing.*in-doubt"):
             tale.activate(NEW, resource="naked", guarantee="naked")
+
+
+def take_over_cancelled_command(tale: Tale) -> None:
+    """An attempt goes unanswered, the command is cancelled, and the leader is lost during the next attempt."""
+    tale.dispatch(OLD)
+    tale.end(OLD, Verdict.UNHEARD)
+    tale.tell(Cancel("one", OLD, False, ""))
+    tale.dispatch(OLD, 2)
+    tale.activate(NEW)
+
+
+@pytest.mark.parametrize(("level", "state"), [(2, "in-doubt"), (3, "committed")])
+def test_takeover_repeats_a_cancelled_fenced_command_from_level_3(level: int, state: str) -> None:
+    with begun(level=level) as tale:
+        take_over_cancelled_command(tale)
+        assert tale.own._replay is not None
+        assert tale.own._replay.machine.operations["one"].state == state
+
+
+def test_takeover_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> None:
+    fault = planted(lifecycle.apply_activation, " and not repeats_cancelled", "")
+    with begun() as tale, fault, tale.it.breaks(OutboxRules, "is Standing.*in-doubt.*should be Standing.*committed"):
+        take_over_cancelled_command(tale)

@@ -130,7 +130,7 @@ def test_f3_knows_commands_of_before_its_log_from_the_state() -> None:
         ("keyed", OperationState.DEAD, 1, "why", ""),
         ("ledger", OperationState.DEAD, 1, "why", "a dead letter was certainly not applied"),
         ("naked", OperationState.IN_DOUBT, 1, "why", ""),
-        ("ledger", OperationState.IN_DOUBT, 0, "why", "a fenced resource leaves only commands with a deadline"),
+        ("ledger", OperationState.IN_DOUBT, 0, "why", "a fenced resource leaves only expired or cancelled"),
         ("keyed", OperationState.RETRY_WAIT, 1, "why", "it never finished"),
     ],
 )

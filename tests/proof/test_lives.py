@@ -11,9 +11,9 @@ import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.hard_states import HARD_STATES
-from fencepost.jepsen.proof.plan import Fault, Plan
+from fencepost.jepsen.proof.plan import Fault, Plan, from_json
 from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
-from fencepost.jepsen.proof.schedule import SHORT, Scale, plan_of
+from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
 from fencepost.raft.core.options import SECOND
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -57,6 +57,23 @@ def test_every_beginning_is_one_that_a_cluster_gets_out_of(name: str) -> None:
     settings = {**plan.settings, "resources": " ".join([str(plan.settings["resources"]), *needs])}
     result, _ = run_plan(plan._replace(settings=settings))
     assert result.failure is None, result.failure and result.failure.text
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize("path", sorted(Path(__file__).with_name("plans").glob("*.json")), ids=lambda path: path.stem)
+def test_plan_that_once_failed(path: Path) -> None:
+    result, _ = run_plan(from_json(path.read_text(encoding="utf-8")))
+    assert result.failure is None, result.failure and result.failure.text
+
+
+@pytest.mark.parametrize("kind", DISASTERS)
+def test_cluster_continues_after_a_disaster(kind: str) -> None:
+    focus = Focus(kind, {"resources": "ledger naked", "think_ms": 2000})
+    plan = plan_of(1, BRIEF, focus=focus)._replace(hard_state="", safety_ns=8 * SECOND)
+    result, life = run_plan(plan._replace(faults=(plan.faults[0]._replace(at_ns=6 * SECOND),)))
+    assert result.failure is None, result.failure and result.failure.text
+    assert result.faults[kind] == 1
+    assert [node.directory.incarnation for node in life.world.members()] == [2, 2, 2]
 
 
 def one_fault(kind: str) -> Plan:

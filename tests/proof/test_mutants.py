@@ -12,7 +12,18 @@ from fencepost.jepsen.proof.schedule import SHORT, plan_of
 from fencepost.raft.core import quorum
 from fencepost.raft.core.configuration import Configuration
 
-AREAS = {"protocol", "storage", "transport", "outbox", "effects", "resource", "scopes", "checkers", "invariants"}
+AREAS = {
+    "protocol",
+    "storage",
+    "transport",
+    "outbox",
+    "effects",
+    "answers",
+    "resource",
+    "scopes",
+    "checkers",
+    "invariants",
+}
 
 
 def test_there_are_enough_of_them_in_every_area() -> None:

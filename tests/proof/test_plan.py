@@ -6,7 +6,7 @@ import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.hard_states import HARD_STATES
-from fencepost.jepsen.proof.schedule import HOLDER_KINDS, SHORT, plan_of
+from fencepost.jepsen.proof.schedule import EXTRAS, HOLDER_KINDS, SHORT, plan_of
 from fencepost.jepsen.proof.surroundings import options_of
 from fencepost.jepsen.sim.streams import stream
 
@@ -31,9 +31,7 @@ def test_plans_have_everything_between_them_and_none_has_all() -> None:
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
     assert {plan.hard_state for plan in plans} == {*HARD_STATES, ""}
     assert {plan.nodes for plan in plans} == {3, 5}
-    assert all(
-        1 <= len({fault.kind for fault in plan.faults} - set(HOLDER_KINDS)) <= 8 for plan in plans if plan.faults
-    )
+    assert all(len({fault.kind for fault in plan.faults} - {*HOLDER_KINDS, *EXTRAS}) <= 8 for plan in plans)
     for plan in plans:
         options_of(plan.settings)  # Raises where they cannot work together.
         assert [fault.at_ns for fault in plan.faults] == sorted(fault.at_ns for fault in plan.faults)

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from . import clients, clock, disk, holders, membership, network, process, resource
+from . import clients, clock, disk, holders, membership, network, operators, process, resource
 from .kind import KINDS, Kind
 
-__all__ = ["KINDS", "Kind", "clients", "clock", "disk", "holders", "membership", "network", "process", "resource"]
+__all__ = [
+    "KINDS",
+    "Kind",
+    "clients",
+    "clock",
+    "disk",
+    "holders",
+    "membership",
+    "network",
+    "operators",
+    "process",
+    "resource",
+]

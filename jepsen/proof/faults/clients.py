@@ -3,7 +3,15 @@ to be old, at a leader that has just been replaced, or just been elected."""
 
 from __future__ import annotations
 
+from random import Random
+from uuid import UUID
+
 from ....raft.core.options import MILLISECOND
+from ....raft.ports import Wait
+from ...sim import garbage
+from ...sim.application import journal_entry
+from ...sim.clients import Client
+from ...sim.clock import WALL_CLOCK_NS
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
 from ..stage import Stage
@@ -24,6 +32,42 @@ def same_id(stage: Stage, leader: SimNode, resource: OutsideResource, count: int
     for turn in range(count):
         after_ns = turn * apart_ms * MILLISECOND
         stage.later(after_ns, stage.submit_at, leader.name, resource.name, "", name)
+
+
+@kind("clients.garbage", number("count", 3, 10), number("pick", 0, 999))
+def send_garbage(stage: Stage, leader: SimNode, count: int, pick: int) -> None:
+    """Arbitrary bytes as submissions and proposals, and arbitrary parameters in calls."""
+    random = Random(pick)
+    methods = ["log.entries", "events", *(f"command.{verb}" for verb in ("get", "list", "cancel", "resolve"))]
+    for _ in range(count):
+        stage.other_client().submit_garbage(garbage.submission(random), at=leader.name)
+        stage.other_client().propose(stage.new_id(), garbage.proposal(random), at=leader.name)
+        stage.other_client().call(random.choice(methods), at=leader.name, once=True, **garbage.parameters(random))
+
+
+@kind("clients.subscribers", number("count", 10, 30), number("pick", 0, 999), lasting(500, 5000))
+def subscribers(stage: Stage, count: int, pick: int, for_ns: int) -> None:
+    """Subscribers follow every node from now on, while proposals repeat, reuse or outlive their ids."""
+    random = Random(pick)
+    stage.subscribers.start()
+    ids = [_uuid7(WALL_CLOCK_NS + stage.world.now_ns, random) for _ in range(3)] + [*"abcde", ""]
+    for _ in range(count):
+        data = journal_entry(random.choice(ids), random.choice("xxy"))
+        stage.later(random.randrange(for_ns), lambda data: stage.other_client().propose(stage.new_id(), data), data)
+
+
+@kind("clients.late-retry", number("which", 0, 999))
+def late_retry(stage: Stage, leader: SimNode, resource: OutsideResource, which: int) -> None:
+    """A client misses its answer and retries so much later that the cluster may have forgotten the command."""
+    operation_id = _uuid7(leader.loop.cluster_time_ns(), Random(which))
+    client = Client(stage.world, f"sleeper of {operation_id}")
+    client.asleep = True
+    client.submit(operation_id, resource=resource.name, wait=Wait.COMMITTED, at=leader.name)
+    stage.sleepers.append(client)
+
+
+def _uuid7(time_ns: int, random: Random) -> str:
+    return str(UUID(int=time_ns // MILLISECOND << 80 | 7 << 76 | 2 << 62 | random.getrandbits(62)))
 
 
 @kind("clients.read-at-old-leader", number("after_ms", 0, 30), number("pick", 0, 999), lasting(500, 3000), weight=3)

@@ -71,6 +71,10 @@ def restored(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
 )
 def zombie(stage: Stage, tenths: int, gone: str, for_ns: int) -> bool:
     """A call of the leader is long on its way, and its leader is superseded before it arrives."""
+    leader = stage.world.leader()
+    if leader is None or not leader.active:
+        stage.later(SECOND, zombie, stage, tenths, gone, for_ns)
+        return False
     # In election timeouts: as long as the others need to find a successor, and longer.
     way_ns = tenths * stage.world.options.election_timeout // 10
     for each in stage.world.resources.values():
@@ -87,4 +91,5 @@ def zombie(stage: Stage, tenths: int, gone: str, for_ns: int) -> bool:
         else:
             stage.cut_for(for_ns, [(other, name) for other in stage.world.names if other != name])
 
+    stage.submit_at(leader.name, stage.resource(tenths).name, "")  # The load may have nothing to execute just now.
     return stage.when_effect_under_way("resource.zombie", act, within_ns=SECOND)

@@ -20,7 +20,6 @@ from ....storage.log_store import FileLogStore
 from ....storage.snapshots import FileSnapshotStore
 from ...sim.clock import WALL_CLOCK_NS
 from ...sim.node import CLUSTER_ID, DATA_DIRECTORY
-from ...sim.registers import Registers
 from ...sim.resource import OutsideResource, Request
 from ...sim.world import World
 
@@ -53,12 +52,15 @@ class Log:
         return self.add(term, EntryKind.NO_OP)
 
     def extended(self, term: int, count: int) -> Log:
-        """A copy with ``count`` more plain entries, after a no-op if the term is new."""
+        """A copy with ``count`` more plain entries, after a no-op if the term is new.
+
+        They are proposals of an unknown format, which earlier versions let into the log.
+        """
         log = self.copy()
         if not log.entries or log.entries[-1].term != term:
             log.no_op(term)
         for _ in range(count):
-            log.add(term, EntryKind.EMBEDDED, b"past-%d-%d" % (term, log.last_index + 1))
+            log.add(term, EntryKind.EMBEDDED, b"fpe!past-%d-%d" % (term, log.last_index + 1))
         return log
 
     def outbox(self, term: int, entry: OutboxEntry) -> int:
@@ -175,7 +177,7 @@ class Past:
 
     def _write_snapshot(self, directory: DataDirectory, disk: Disk) -> Snapshot:
         held = disk.log.up_to(disk.snapshot_at)
-        applier = Applier({EntryKind.OUTBOX: OutboxMachine(), EntryKind.EMBEDDED: Registers()})
+        applier = Applier({EntryKind.OUTBOX: OutboxMachine(), EntryKind.EMBEDDED: self.world.application()})
         applier.apply(held.entries)
         last = held.entries[-1]
         configuration = Configuration(tuple(sorted(directory.voters)))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..schedule import Focus
-from .scopes import FOCUSED
+from . import answers, scopes
 
 _LOST_ANSWERS = Focus("resource.answers-lost", {"resources": "naked", "think_ms": 100, "wishes": 0})
 _KILLED = Focus("process.kill-in-effect", {"resources": "naked", "think_ms": 100})
@@ -17,7 +17,7 @@ _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout
 _SLOW_LINKS = {"delay_spread_us": 60_000}
 
 RARE = {
-    **{mutant.name: focus for mutant, focus in FOCUSED.items()},
+    **{mutant.name: focus for mutant, focus in (scopes.FOCUSED | answers.FOCUSED).items()},
     "votes in a joint configuration are counted among the new voters only": Focus(
         "network.partition", {"delay_spread_us": 700, "sync_spread_us": 100_000}, "joint-committed", nodes=5
     ),

@@ -1,0 +1,136 @@
+"""Every answer to a client or operator agrees with what the resource holds, also after a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from ...raft.outbox.operation import OperationState
+from ...raft.ports import Answer, AnswerStatus
+from ..sim.jobs import Invocation, Kind, Reply
+from ..sim.resource import OutsideResource, ResourceCall
+from .calls import effects_of, text
+from .ledger import Ledger
+from .property import Property
+
+_NEVER = (OperationState.FAILED, OperationState.CANCELLED)
+"""States that say that a command was not applied and never will be. A dead letter may still be redriven."""
+
+
+class _Statement(NamedTuple):
+    """What an answer says about one command."""
+
+    operation_id: str
+    state: str
+    may_have_been_applied: bool | None = None
+    """None if the answer has no such field."""
+    result: bytes = b""
+
+
+class _Denial(NamedTuple):
+    """An answer that said that a command was not applied."""
+
+    told: str
+    final: bool
+    asked_at: int
+    """The commit index when the request was sent."""
+    answered_at: int
+
+
+class TrueAnswers(Property):
+    """A command that is called succeeded took effect. One that is called not applied did not take effect before, and
+    does not later unless it is redriven."""
+
+    name = "true answers"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._effects: dict[str, tuple[ResourceCall | None, list[bytes]]] = {}
+        """By operation id: the call of its first effect (None if that was before the run), and all its results."""
+        self._denials: dict[str, _Denial] = {}
+        self._asked_at: dict[int, int] = {}
+        self._rolled_back: set[str] = set()
+        """Resources that were restored. Their fence went back, so no denial can be relied on there."""
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        if resource.calls:
+            self._rolled_back.add(resource.name)
+            return
+        for done in resource.store.operations:
+            self._effects.setdefault(done.operation_id, (None, [done.result]))
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in effects_of(call):
+            assert attempt.outcome is not None
+            self._effects.setdefault(attempt.operation_id, (call, []))[1].append(attempt.outcome.result)
+            denial = self._denials.get(attempt.operation_id)
+            if denial is None or call.resource in self._rolled_back:
+                continue
+            # A redrive gives the command the index of the redrive as its place.
+            redriven = call.token.incarnation == self.ledger.incarnation and attempt.index > denial.asked_at
+            if denial.final or not redriven:
+                raise self.broken(f"{denial.told}, and then it took effect in {text(call)}")
+
+    def incarnation_began(self, kept_index: int) -> None:
+        """A decision that was committed after the backup is lost with the old cluster."""
+        self._denials = {
+            name: denial
+            for name, denial in self._denials.items()
+            if denial.final and denial.answered_at <= kept_index and name not in self.ledger.unknowable
+        }
+
+    def invoked(self, invocation: Invocation) -> None:
+        self._asked_at[invocation.request_id] = self.ledger.last_index
+
+    def answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
+        asked_at = self._asked_at.pop(invocation.request_id, 0)
+        for statement in _statements(invocation, answer):
+            operation_id, state = statement.operation_id, statement.state
+            told = f"{invocation.node}/{invocation.boot} told {invocation.job.client} that {operation_id!r} is {state}"
+            if state == OperationState.SUCCEEDED:
+                self._check_applied(told, statement)
+            elif operation_id in self.ledger.unknowable:
+                continue
+            elif state in (*_NEVER, OperationState.DEAD) and not statement.may_have_been_applied:
+                denial = _Denial(told, state in _NEVER, asked_at, self.ledger.last_index)
+                self._check_not_applied(denial, operation_id, invocation.sent_ns)
+            elif statement.may_have_been_applied is False:
+                self._check_not_inherited(told, operation_id, asked_at)
+
+    def _check_applied(self, told: str, statement: _Statement) -> None:
+        if statement.operation_id not in self._effects:
+            raise self.broken(f"{told}, and it never took effect")
+        _, results = self._effects[statement.operation_id]
+        if statement.result and statement.result not in results:
+            raise self.broken(f"{told} with the result {statement.result!r}, and the resource gave {results}")
+
+    def _check_not_applied(self, denial: _Denial, operation_id: str, sent_ns: int) -> None:
+        if operation_id not in self._effects:
+            if not self._denials.setdefault(operation_id, denial).final:
+                self._denials[operation_id] = denial
+            return
+        call, _ = self._effects[operation_id]
+        if call is None:
+            raise self.broken(f"{denial.told}, and it took effect before the run")
+        # A dead letter can be redriven and executed while the answer is on its way.
+        if call.resource not in self._rolled_back and (denial.final or call.time_ns < sent_ns):
+            raise self.broken(f"{denial.told}, and it took effect in {text(call)}")
+
+    def _check_not_inherited(self, told: str, operation_id: str, asked_at: int) -> None:
+        """The current leader may just be executing a command, but what earlier ones may have done must be admitted."""
+        call, _ = self._effects.get(operation_id, (None, []))
+        if call is None or call.resource in self._rolled_back:
+            return
+        if call.token < (self.ledger.incarnation, self.ledger.term_at(asked_at)):
+            raise self.broken(f"{told} and cannot have been applied, and it took effect in {text(call)}")
+
+
+def _statements(invocation: Invocation, answer: Answer | Reply | None) -> Iterator[_Statement]:
+    if isinstance(answer, Answer):
+        if invocation.job.kind is Kind.SUBMIT and answer.status == AnswerStatus.DONE:
+            yield _Statement(invocation.job.name, answer.state, result=answer.result)
+    elif answer is not None and invocation.job.method.startswith("command.") and answer.error is None:
+        body: dict[str, Any] = answer.body
+        for each in body.get("commands", [body]):
+            yield _Statement(each["id"], each["state"], each.get("may_have_been_applied"))

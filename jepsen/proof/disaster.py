@@ -1,0 +1,111 @@
+"""The loss of a whole cluster, and the two ways to continue: from a backup, or by force from one node's disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ...raft.core.configuration import decode_configuration
+from ...raft.core.entry import Snapshot
+from ...storage.backup_files import BackupDraft, BackupFile, BackupLabel
+from ...storage.forcing import Prospect, force_recovery, recovered_configuration
+from ...storage.restoring import restore_directory, restored_configuration
+from ..invariants.reference import Replay
+from ..sim.disk import SimDisk
+from ..sim.node import DATA_DIRECTORY, peer_address
+
+if TYPE_CHECKING:
+    from ...raft.core.configuration import Configuration
+    from ..sim.world import World
+    from .stage import Stage
+
+BACKUP = Path("/backup")
+
+
+class Recovery(NamedTuple):
+    """The cluster that continues after a disaster."""
+
+    members: tuple[str, ...]
+    last_index: int
+    """Of the last entry that has survived."""
+    last_term: int
+    forced: bool
+
+
+class Disaster(NamedTuple):
+    """Strikes at the end of the fault phase."""
+
+    kind: str
+    down_ns: int
+    """How long it takes until the operator has recovered the cluster."""
+    recover: Callable[[World], Recovery]
+    """Prepares the disks of the new cluster. All nodes are down, and all disks are empty."""
+
+
+def save_backup(stage: Stage, name: str, saved: Callable[[Callable[[World], Recovery]], None]) -> None:
+    """Download a backup from a node, as ``fencepost snapshot save`` does. After an error there is no backup."""
+    client, disk = stage.other_client(), SimDisk()
+
+    def call(method: str, then: Callable[[Any], None], **parameters: Any) -> None:
+        job = client.call(method, at=name, once=True, **parameters)
+        job.then = lambda: then(job.value) if job.done else None
+
+    def begun(body: dict[str, Any]) -> None:
+        position = (body["last_index"], body["last_term"], body["last_time_ns"])
+        snapshot = Snapshot(*position, decode_configuration(body["configuration"]), body["configuration_index"])
+        label = BackupLabel(body["cluster_id"], body["incarnation"], name, body["version"], 0, snapshot)
+        fetch(BackupDraft(disk, BACKUP, label), body["session"], 0)
+
+    def fetch(draft: BackupDraft, session: str, sequence: int) -> None:
+        def received(part: dict[str, Any]) -> None:
+            draft.append(part["data"])
+            if not part["last"]:
+                fetch(draft, session, sequence + 1)
+                return
+            saved(partial(_restore, draft.publish(), disk))
+            call("snapshot.end", lambda _: None, session=session)
+
+        call("snapshot.next", received, session=session, sequence=sequence)
+
+    call("snapshot.begin", begun)
+
+
+def _restore(file: BackupFile, disk: SimDisk, world: World) -> Recovery:
+    snapshot = file.label.snapshot
+    voters = snapshot.configuration.voters
+    configuration = restored_configuration(snapshot.configuration, {name: peer_address(name) for name in voters})
+    for name in voters:
+        host = world.hosts[name]
+        host.disk.restore(disk)
+        host.voters = voters
+        restore_directory(
+            DATA_DIRECTORY,
+            file,
+            node_id=name,
+            configuration=configuration,
+            incarnation=world.incarnation,
+            read_state=Replay(world.application()).applier.prepare,
+            disk=host.disk,
+            entropy=host.chance.randbytes,
+        )
+    return Recovery(voters, snapshot.last_index, snapshot.last_term, forced=False)
+
+
+def keep_disk(stage: Stage, name: str) -> Callable[[World], Recovery]:
+    """This node's disk survives as it is now, as if the node had heard nothing more from the others."""
+    others = [other for other in stage.members() if other != name][:2]
+    return partial(_force, name, stage.world.hosts[name].disk.after_kill(), others)
+
+
+def _force(name: str, disk: SimDisk, learners: list[str], world: World) -> Recovery:
+    def configure(prospect: Prospect) -> Configuration:
+        addresses = {each: peer_address(each) for each in (name, *learners)}
+        return recovered_configuration(name, addresses, prospect.configuration.retired)
+
+    host = world.hosts[name]
+    host.disk.restore(disk)
+    host.voters = (name,)
+    prospect = force_recovery(DATA_DIRECTORY, configure, disk=host.disk, entropy=host.chance.randbytes)
+    return Recovery((name, *learners), prospect.last_index, prospect.last_term, forced=True)

@@ -1,0 +1,179 @@
+"""What operators do about commands and about the cluster as a whole, at the worst moments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+
+from ....raft.core.options import MILLISECOND, SECOND
+from ....raft.outbox.operation import FINAL, OperationState
+from ....raft.outbox.state import EVENTS_KEPT
+from ....raft.ports import Guarantee, Wait
+from ...sim.clients import Client
+from ...sim.decisions import Decisions
+from ...sim.node import SimNode
+from ...sim.resource import OutsideResource
+from ...sim.world import World
+from ..disaster import Disaster, Recovery, keep_disk, save_backup
+from ..stage import Stage
+from .kind import kind, lasting, number, one_of, whom
+
+_BACKLOG = (number("which", 0, 999), number("count", 8, 24), number("pick", 0, 999))
+_DOWN = one_of("down_s", 1, 10, 200)
+
+
+def _build_backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int) -> None:
+    """Slow a resource down and submit more than it can take. Many of the commands miss their deadlines."""
+    random, now_ns = Random(pick), leader.loop.cluster_time_ns()
+    stage.slow_ways(resource, 3 * SECOND, way_min_ns=100 * MILLISECOND, way_spread_ns=200 * MILLISECOND)
+    for _ in range(count):
+        soon_ns = now_ns + random.randint(50, 1000) * MILLISECOND
+        not_before_ns, deadline_ns = random.choice(((0, 0), (0, soon_ns), (0, soon_ns), (soon_ns, 0)))
+        lane, name = random.choice(("", "", "backlog0", "backlog1")), stage.new_id()
+        stage.other_client().submit(
+            name,
+            resource=resource.name,
+            lane=lane,
+            wait=Wait.COMMITTED,
+            at=leader.name,
+            not_before_ns=not_before_ns,
+            deadline_ns=deadline_ns,
+        )
+
+
+def _repeat(stage: Stage, every_ns: int, for_ns: int, act: Callable[[], object]) -> None:
+    for after_ns in range(every_ns, for_ns, every_ns):
+        stage.later(after_ns, act)
+
+
+def _operate(stage: Stage, for_ns: int) -> None:
+    decisions = Decisions(stage.world, stage.other_client())
+    _repeat(stage, 40 * MILLISECOND, for_ns, partial(decisions.act, cancels=0.1))
+
+
+def ask_about_commands(stage: Stage, for_ns: int, name: str = "") -> None:
+    """Keep asking a node, or any node, about the commands that it has not finished: by a query, or by a repeat."""
+    world, client = stage.world, stage.other_client()
+    random = Random(len(stage.others))
+
+    def ask() -> None:
+        node = world.hosts[name or random.choice(stage.members() or world.names)].node
+        if node is None or client.job is not None:
+            return
+        operations = [each for each in node.machine.in_order[-60:] if each.state not in FINAL]
+        operations += 3 * [each for each in operations if each.state is OperationState.DEAD]
+        if not operations:
+            return
+        operation, drawn = random.choice(operations), random.random()
+        command = stage.properties.ledger.commands.get(operation.index)
+        if drawn < 0.7 and command is not None:
+            client.repeat(command, random.choice((Wait.COMMITTED, Wait.DONE)), at=node.name)
+        elif drawn < 0.9:
+            client.call("command.get", at=node.name, once=True, id=operation.operation_id)
+        else:
+            client.call("command.list", at=node.name, once=True, order="newest", limit=30)
+
+    _repeat(stage, 100 * MILLISECOND, for_ns, ask)
+
+
+@kind("operator.backlog", *_BACKLOG, lasting(2000, 5000))
+def backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int) -> None:
+    """An operator redrives, cancels and resolves commands while they are still queued behind others."""
+    _build_backlog(stage, leader, resource, count, pick)
+    _operate(stage, for_ns)
+    ask_about_commands(stage, for_ns)
+
+
+@kind("operator.lagging-node", *_BACKLOG, whom("follower", "follower", "leader"))
+def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideResource, count: int, pick: int) -> None:
+    """A node that knows of dead letters is cut off from its peers and answers clients, while they are redriven."""
+    for_ns = 3 * SECOND + 2 * stage.world.options.election_timeout
+
+    def cut_off() -> None:
+        stage.cut_for(for_ns, stage.links_of(name))
+        _operate(stage, for_ns)
+        ask_about_commands(stage, for_ns, name)
+
+    _build_backlog(stage, leader, resource, count, pick)
+    stage.later(1500 * MILLISECOND, cut_off)
+
+
+@kind("operator.many-claims", number("which", 0, 999))
+def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> bool:
+    """A leader executes a command and is cut off before it can record that. While the resource is down, another one is
+    claimed more often than the state remembers, and then the command is cancelled."""
+    world, operation_id = stage.world, stage.new_id()
+    other = next((name for name in world.resources if name != resource.name), None)
+    if other is None or resource.spec.guarantee is not Guarantee.FENCED:
+        return False
+    for_ns, client = 3 * world.options.election_timeout + 3 * SECOND, Client(world, f"claimer of {operation_id}")
+
+    def cut_off(name: str) -> None:
+        stage.cut_for(for_ns, stage.links_of(name))
+        stage.later(10 * MILLISECOND, resource.go_down)
+        stage.later(for_ns, resource.come_up)
+        stage.later(3 * world.options.election_timeout, claim, EVENTS_KEPT + 20)
+
+    def claim(left: int) -> None:
+        if (successor := world.leader()) is None:
+            return
+        if not left:
+            client.call("command.cancel", at=successor.name, once=True, id=operation_id)
+            return
+        job = client.call("resource.claim", at=successor.name, once=True, name=other)
+        job.then = partial(stage.later, 10 * MILLISECOND, claim, left - 1)
+
+    stage.submit_at(leader.name, resource.name, "", operation_id)
+    stage.others.append(client)
+    return stage.when_effect_under_way("operator.many-claims", cut_off, within_ns=SECOND)
+
+
+@kind("cluster.upgrade")
+def upgrade(stage: Stage) -> None:
+    """Raise the feature level, as soon as all members are connected."""
+    client = stage.other_client()
+
+    def ask() -> None:
+        job = client.call("cluster.upgrade")
+        job.then = lambda: None if job.done else stage.later(500 * MILLISECOND, ask)
+
+    ask()
+
+
+def _prepare(stage: Stage, name: str, down_s: int, recover: Callable[[World], Recovery]) -> None:
+    stage.disaster = Disaster(name, down_s * SECOND, recover)
+
+
+@kind("cluster.restore", *_BACKLOG, number("after_ms", 20, 1000), _DOWN)
+def restore(
+    stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, after_ms: int, down_s: int
+) -> bool:
+    """Save a backup with work in flight. The fault counts when the cluster is lost and restored from it."""
+    _build_backlog(stage, leader, resource, count, pick)
+    saved = partial(_prepare, stage, "cluster.restore", down_s)
+    stage.later(after_ms * MILLISECOND, save_backup, stage, leader.name, saved)
+    return False
+
+
+@kind("cluster.force", *_BACKLOG, number("after_ms", 20, 1000), _DOWN, whom("any"))
+def force(
+    stage: Stage,
+    leader: SimNode,
+    name: str,
+    resource: OutsideResource,
+    count: int,
+    pick: int,
+    after_ms: int,
+    down_s: int,
+) -> bool:
+    """The same with one node's disk, from which the cluster is recovered by force."""
+
+    def keep() -> None:
+        node = stage.world.hosts[name].node
+        if node is not None and not stage.is_lost(name) and name not in stage.damaged and node.raft.commit_index:
+            _prepare(stage, "cluster.force", down_s, keep_disk(stage, name))
+
+    _build_backlog(stage, leader, resource, count, pick)
+    stage.later(after_ms * MILLISECOND, keep)
+    return False

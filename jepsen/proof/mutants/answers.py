@@ -1,0 +1,89 @@
+"""Faults that make the cluster repeat an effect or say something untrue, or that let a client end it.
+
+Each needs an operator, a restore or an unusual client.
+"""
+
+from __future__ import annotations
+
+from ....raft.effects import policy
+from ....raft.effects.queue import DispatchQueue
+from ....raft.node.service import ClientService
+from ....raft.outbox import operator_requests, uncertainty
+from ....raft.outbox.uncertainty import IncarnationStart
+from ....runtime.embedding import envelope
+from ....runtime.embedding.machine import EmbeddedMachine
+from ....transport.client.uncertainty import after_unknown
+from ..schedule import HORIZON_S, Focus
+from .mutant import Mutant, mutants_of
+
+_mutant = mutants_of("answers")
+
+_LIST_FOR_ORDERED_SET = (
+    'type("List", (deque,), {"__setitem__": lambda self, item, _: self.append(item), '
+    '"popitem": lambda self, last: (self.popleft(), None)})()'
+)
+
+
+def _focus(kinds: str, resources: str = "ledger", **settings: float) -> Focus:
+    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": 3, "wishes": 0}
+    return Focus(kinds, {"resources": resources, **usual, **settings})
+
+
+FOCUSED: dict[Mutant, Focus] = {
+    _mutant(
+        "a redriven command is queued twice",
+        DispatchQueue.__init__,
+        "= OrderedDict()",
+        f"= {_LIST_FOR_ORDERED_SET}",
+    ): _focus("operator.backlog", "naked", failing=0),
+    _mutant(
+        "a restored naked command is executed again",
+        uncertainty.incarnation_start,
+        "if incarnation == 1:",
+        "if True:",
+    ): _focus("cluster.restore", "naked"),
+    _mutant(
+        "a restored command that misses its deadline is called dead",
+        IncarnationStart.inherited,
+        "operation.state not in _MARKABLE",
+        "operation.state not in _MARKABLE or operation.deadline_ns",
+    ): _focus("cluster.restore cluster.force"),
+    _mutant(
+        "a restored keyed command is sent past its horizon",
+        policy.began_ns,
+        "row.note == UNRECORDED",
+        "False",
+    ): _focus("cluster.restore cluster.force", "keyed", horizon_s=HORIZON_S),
+    _mutant(
+        "a cancel relies on the most recent activations",
+        operator_requests.was_fenced,
+        "if state.level >= 3:",
+        "if False:",
+    ): _focus("operator.many-claims", "ledger wide", queryable=0),
+    _mutant(
+        "a lagging node answers that a command is dead",
+        ClientService.submit,
+        " and operation.state is not _DEAD",
+        "",
+    ): _focus("operator.lagging-node"),
+    _mutant("a refusal hides an earlier unknown outcome", after_unknown, "unknown is None", "True"): _focus(
+        "clients.late-retry", retention_s=2
+    ),
+    _mutant(
+        "subscribers get repeated and refused proposals",
+        EmbeddedMachine.was_applied,
+        "if not envelope.operation_id or envelope.retention is None:",
+        "if True:",
+    ): _focus("clients.subscribers"),
+    _mutant("proposals are not checked before the log", ClientService.propose, "check(body)", "pass"): _focus(
+        "clients.garbage"
+    ),
+    _mutant(
+        "a proposal of an unknown format in the log stops the node",
+        envelope.decode_envelope,
+        "if data[:4] != _HEAD:",
+        "if data[:4] != _HEAD:\n        assert data[:3] != _HEAD[:3]",
+    ): Focus(hard_state="long-old-suffix"),
+}
+"""Each with the conditions that expose it."""
+MUTANTS = list(FOCUSED)

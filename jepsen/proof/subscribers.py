@@ -1,0 +1,86 @@
+"""A subscriber on every node, which follows the applied commands as ``Node.entries()`` does."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from ...raft.core.errors import FencepostError, NotFound
+from ...raft.core.options import SECOND
+from ...runtime.embedding.connection import LocalConnection
+from ...runtime.embedding.following import follow
+from ...runtime.embedding.watch import Watch
+from ..invariants.property import PropertyViolated
+from ..sim.application import Application
+from ..sim.node import SimNode
+from ..sim.observer import Observer
+from ..sim.world import World
+
+APPLIED_ONLY = "subscribers get what was applied"
+RETRY_S = 0.5
+
+
+@dataclass
+class _Subscriber:
+    node: SimNode
+    application: Application
+    after: int
+    """It has every applied command up to this index."""
+
+    def expected(self) -> tuple[int, str] | None:
+        return next((each for each in self.application.journal.commands if each[0] > self.after), None)
+
+    async def run(self) -> None:
+        node, machine = self.node, self.application.embedded
+        watch = Watch(node.loop, node.directory.incarnation, machine)
+        node.loop.observe(watch)
+        connection = LocalConnection(node.service, node.process.loop)
+        while not watch.ended:
+            try:
+                async for entry in follow(node.loop, watch, connection, machine, self.after + 1):
+                    if (entry.index, entry.command) != self.expected():
+                        raise PropertyViolated(APPLIED_ONLY, f"{node} yields {entry}, and applied {self.expected()}")
+                    self.after = entry.index
+            except FencepostError as error:
+                if isinstance(error, NotFound):  # After a compaction, a subscriber continues from the state.
+                    self.after = node.applier.last_applied
+                await asyncio.sleep(RETRY_S)
+
+
+class Subscribers(Observer):
+    """Each process gets one, which starts at the oldest entry in its log."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._running: dict[str, tuple[_Subscriber, asyncio.Task[None]]] = {}
+
+    def start(self) -> None:
+        self._world.hooks.remove(self)
+        self._world.hooks.add(self)
+        for node in self._world.up():
+            if node.name not in self._running:
+                self.node_started(node)
+
+    def node_started(self, node: SimNode) -> None:
+        assert isinstance(node.registers, Application)
+        subscriber = _Subscriber(node, node.registers, node.raft.log.previous_index)
+        task = node.process.loop.create_task(subscriber.run())
+        task.add_done_callback(asyncio.Task.result)
+        self._running[node.name] = subscriber, task
+
+    def node_ended(self, node: SimNode, why: str) -> None:
+        self._running.pop(node.name, None)
+
+    def finish(self) -> None:
+        """In a healthy cluster, every subscriber catches up."""
+        world, running = self._world, self._running
+        world.hooks.remove(self)
+        if not running:
+            return
+        world.run_for(2 * SECOND)
+        for subscriber, task in running.values():
+            if subscriber.node.up and subscriber.expected() is not None:
+                error = PropertyViolated(APPLIED_ONLY, f"{subscriber.node} never yields {subscriber.expected()}")
+                raise world.violation(str(error)) from error
+            task.remove_done_callback(asyncio.Task.result)
+            subscriber.node.process.loop.call_soon(task.cancel)

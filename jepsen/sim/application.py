@@ -1,0 +1,74 @@
+"""The state machine of the proof's clusters: the registers, and beside them the shipped embedded state machine."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any
+
+from ...raft.core.entry import Entry
+from ...runtime.embedding.codec import MsgpackCodec
+from ...runtime.embedding.envelope import Envelope, Retention, encode_envelope
+from ...runtime.embedding.machine import EmbeddedMachine
+from .registers import Registers
+
+IDS_KEPT = 4
+"""So few that ids expire during a run."""
+_FOR_REGISTERS = b'["'
+_TEXT: MsgpackCodec[str] = MsgpackCodec(str)
+
+
+class Journal:
+    """An embedding application that keeps every command it was given, with its index."""
+
+    def __init__(self) -> None:
+        self.commands: list[tuple[int, str]] = []
+
+    def apply(self, index: int, term: int, command: str) -> str:
+        self.commands.append((index, command))
+        return command
+
+    def snapshot(self) -> Iterable[bytes]:
+        return [json.dumps(self.commands).encode()]
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self.commands = [(index, command) for index, command in json.loads(b"".join(chunks))]
+
+
+class Application(Registers):
+    """Passes every proposal that is not for the registers to the embedded machine."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.journal = Journal()
+        self.embedded = EmbeddedMachine(self.journal, _TEXT, _TEXT)
+
+    def check_proposal(self, data: bytes) -> None:
+        if not data.startswith(_FOR_REGISTERS):
+            self.embedded.check_proposal(data)
+
+    def apply(self, entry: Entry) -> bytes:
+        if entry.data.startswith(_FOR_REGISTERS):
+            return super().apply(entry)
+        self.embedded.apply(entry)
+        return b""
+
+    def state_digest(self) -> bytes:
+        return super().state_digest() + self.embedded.state_digest()
+
+    def snapshot(self) -> Iterable[bytes]:
+        return chain([b"".join(super().snapshot())], self.embedded.snapshot())
+
+    def prepare(self, chunks: Iterable[bytes]) -> Any:
+        registers, *embedded = chunks
+        return super().prepare([registers]), self.embedded.prepare(embedded)
+
+    def adopt(self, prepared: Any) -> None:
+        super().adopt(prepared[0])
+        self.embedded.adopt(prepared[1])
+
+
+def journal_entry(operation_id: str, command: str) -> bytes:
+    """What ``Node.propose`` sends."""
+    return encode_envelope(Envelope(operation_id, Retention(ids=IDS_KEPT), _TEXT.encode(command)))

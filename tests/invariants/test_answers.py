@@ -1,0 +1,81 @@
+"""Answers that contradict the resource are found, and true ones pass."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from fencepost.jepsen.invariants.answers import TrueAnswers
+from fencepost.jepsen.invariants.effects import EffectOnce
+from fencepost.jepsen.sim.jobs import Invocation, Job, Kind, Reply
+from fencepost.jepsen.sim.resource import ResourceCall
+
+from .scene import Scene, scene
+
+APPLIED = "first at ledger"
+
+
+def say(it: Scene, operation_id: str, state: str, **fields: Any) -> None:
+    """A node answers ``command.get``."""
+    invocation = Invocation(Job("client", Kind.CALL, "get", method="command.get"), 1, "n1", 1, it.world.now_ns)
+    it.of(TrueAnswers).invoked(invocation)
+    it.of(TrueAnswers).answered(invocation, Reply(1, {"id": operation_id, "state": state, **fields}, None))
+
+
+def effect(it: Scene, operation_id: str, place: int = 1) -> ResourceCall:
+    call = it.call()
+    return call._replace(attempts=(call.attempts[0]._replace(operation_id=operation_id, index=place),))
+
+
+def test_success_needs_an_effect() -> None:
+    with scene() as it:
+        say(it, APPLIED, "succeeded")
+        with it.breaks(TrueAnswers, "never took effect"):
+            say(it, "other", "succeeded")
+
+
+def test_denial_of_an_effect_is_found() -> None:
+    with scene() as it:
+        say(it, APPLIED, "dead", may_have_been_applied=True)
+        for state in ("dead", "failed", "cancelled"):
+            with it.breaks(TrueAnswers, f"is {state}, and it took effect"):
+                say(it, APPLIED, state)
+
+
+def test_only_a_redriven_dead_letter_may_take_effect_after_a_denial() -> None:
+    with scene() as it:
+        redriven_at = it.ledger.last_index + 1
+        for name, state in (("redriven", "dead"), ("not redriven", "dead"), ("cancelled", "cancelled")):
+            say(it, name, state)
+        it.tell(TrueAnswers, effect(it, "redriven", redriven_at))
+        for call in (effect(it, "not redriven"), effect(it, "cancelled", redriven_at)):
+            with it.breaks(TrueAnswers, "and then it took effect"):
+                it.tell(TrueAnswers, call)
+
+
+def test_effect_of_an_earlier_leader_must_be_admitted() -> None:
+    with scene() as it:
+        say(it, APPLIED, "committed", may_have_been_applied=False)
+        it.world.kill(it.leader.name)
+        it.refresh()
+        with it.breaks(TrueAnswers, "cannot have been applied"):
+            say(it, APPLIED, "committed", may_have_been_applied=False)
+
+
+@pytest.mark.parametrize("in_the_backup", [True, False])
+def test_cancellation_holds_after_a_restore_if_it_is_in_the_backup(in_the_backup: bool) -> None:
+    with scene() as it:
+        say(it, "other", "cancelled")
+        it.properties.begin_incarnation(it.ledger.last_index - (not in_the_backup), it.term, forced=False)
+        if in_the_backup:
+            with it.breaks(TrueAnswers, "and then it took effect"):
+                it.tell(TrueAnswers, effect(it, "other"))
+        else:
+            it.tell(TrueAnswers, effect(it, "other"))
+
+
+def test_two_effects_in_one_call_are_found() -> None:
+    with scene() as it, it.breaks(EffectOnce, "took effect twice"):
+        call = effect(it, "other")
+        it.tell(EffectOnce, call._replace(attempts=2 * call.attempts))
