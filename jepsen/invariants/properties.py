@@ -43,6 +43,7 @@ from .property import HOOKS, DiskFate, Property
 from .reads import Reads
 from .snapshot_equals_replay import SnapshotEqualsReplay
 from .state_machine_safety import StateMachineSafety
+from .throttling import PauseHolds, RateHolds
 from .watch import is_settled, note_contact, state_of, watched
 
 if TYPE_CHECKING:
@@ -74,6 +75,8 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     OutboxRules,
     BoundedConcurrency,
     TrueAnswers,
+    PauseHolds,
+    RateHolds,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,

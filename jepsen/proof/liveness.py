@@ -7,7 +7,7 @@ has the whole log and the configuration is not joint.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND
@@ -35,7 +35,7 @@ class Liveness:
         self._world = world
         self._stage = stage
         self._load = load
-        self._upgrader = Client(world, "upgrader")
+        self._operator = Client(world, "healing operator")
 
     # -- recovery -----------------------------------------------------------------------------------
 
@@ -83,9 +83,11 @@ class Liveness:
         leader = self._world.leader()
         assert leader is not None
         if self._world.incarnation > 1 and leader.levels.level < SUPPORTED_LEVEL:
-            if self._upgrader.job is None:
-                self._upgrader.call("cluster.upgrade", at=leader.name, once=True)
+            self._ask(leader, "cluster.upgrade")
             return "restored commands may be waiting for the upgrade"
+        for name in leader.applier.cluster.pauses:
+            self._ask(leader, "resource.resume", name=name)
+            return f"resource {name} is paused"
         wanted = [client.job for client in (*self._load.clients, *self._stage.others) if client.job is not None]
         if wanted or not self._load.at_rest:
             return f"client requests are still pending: {wanted}"
@@ -95,6 +97,10 @@ class Liveness:
         if configuration.is_joint or configuration != leader.raft.configuration:
             return f"the configuration {configuration} is not left"
         return self._not_caught_up(leader) or self._open_commands(leader)
+
+    def _ask(self, leader: SimNode, method: str, **parameters: Any) -> None:
+        if self._operator.job is None:
+            self._operator.call(method, at=leader.name, once=True, **parameters)
 
     def _not_caught_up(self, leader: SimNode) -> str:
         last = leader.raft.log.last_index

@@ -62,6 +62,7 @@ EXTRAS = {
     "operator.backlog": 0.2,
     "operator.lagging-node": 0.1,
     "operator.many-claims": 0.1,
+    "operator.pause": 0.15,
     "clients.garbage": 0.2,
     "clients.subscribers": 0.15,
     "clients.late-retry": 0.2,
@@ -70,7 +71,7 @@ EXTRAS = {
 }
 """The share of runs that have one fault of these kinds, in addition to the others."""
 HORIZON_S = 20
-"""Of the keyed resource, in half of the runs whose clocks are right. A wrong majority can stop cluster time."""
+"""Of the keyed resource, in the runs that have one."""
 
 DIRECTED = {
     **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
@@ -107,8 +108,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     if focus is NO_FOCUS:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
-    if settings["skew_s"] > 1 or any(fault.kind.startswith("clock.") for fault in faults):
-        settings["horizon_s"] = 0
+    if settings["skew_s"] or any(fault.kind.startswith("clock.") for fault in faults):
+        settings |= {"horizon_s": 0, "rate": 0}  # They follow cluster time, and the checks follow true time.
     if holders:
         # Spread out, because at the usual pace the cluster is seldom available long enough for a lease to expire.
         faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
@@ -183,5 +184,6 @@ def _settings(random: Random) -> dict[str, Any]:
         "on_dead": random.choice(("continue", "block")),
         "queryable": random.choice((0, 1)),
         "level": random.choice((1, 2, *[SUPPORTED_LEVEL] * 6)),
-        "horizon_s": random.choice((0, HORIZON_S)),
+        "horizon_s": random.choice((0, HORIZON_S, HORIZON_S)),
+        "rate": random.choice((0, 10)),
     }

@@ -24,6 +24,7 @@ ACTIVATION = ActivationPolicy(required=True, timeout_ns=10 * SECOND)
 WAYS = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
 KEY_MARGIN_NS = 100 * SECOND
 """A keyed resource remembers ids for this long beyond the horizon, which is more than any call is delayed."""
+BURST = 15
 PERMANENT_SHARE = 0.2
 """Of the commands that fail at all."""
 
@@ -44,7 +45,7 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
 
 
 def specs(
-    names: str, share: float, on_dead: str = "continue", queryable: bool = False, horizon_ns: int = 0
+    names: str, share: float, on_dead: str = "continue", queryable: bool = False, horizon_ns: int = 0, rate: int = 0
 ) -> list[ResourceSpec]:
     effects = {"credit": failing(share)}
     known = {
@@ -55,7 +56,7 @@ def specs(
         "keyed": ResourceSpec("keyed", effects, Guarantee.KEYED, 5, 2, POLICY, ACTIVATION, WAYS),
         "naked": ResourceSpec("naked", effects, Guarantee.NAKED, 3, 1, POLICY, ACTIVATION, WAYS),
     }
-    dispatch = DispatchPolicy(on_dead=OnDead(on_dead))
+    dispatch = DispatchPolicy(on_dead=OnDead(on_dead), interval_ns=SECOND // rate if rate else 0, burst=BURST)
     known = {
         name: spec._replace(dispatch=dispatch, queryable=queryable and spec.guarantee is Guarantee.FENCED)
         for name, spec in known.items()
@@ -97,6 +98,7 @@ def world_of(plan: Plan) -> World:
             str(settings.get("on_dead", "continue")),
             bool(settings.get("queryable", 0)),
             int(settings.get("horizon_s", 0)) * SECOND,
+            int(settings.get("rate", 0)),
         ),
         application=Application,
         level=int(settings.get("level", SUPPORTED_LEVEL)),

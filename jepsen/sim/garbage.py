@@ -10,7 +10,23 @@ from ...raft.core.token import FencingToken
 from ...raft.outbox.codec import Activation, Cancel, Command, Retention, decode, encode
 from ...runtime.embedding import envelope
 
-_VALUES: tuple[Any, ...] = (None, "", "x", "\x00", -1, 0, 1 << 63, 1e300, float("nan"), True, b"\xff", [], [[]], {}, {"": None})
+_VALUES: tuple[Any, ...] = (
+    None,
+    "",
+    "x",
+    "\x00",
+    -1,
+    0,
+    1 << 63,
+    1e300,
+    float("nan"),
+    True,
+    b"\xff",
+    [],
+    [[]],
+    {},
+    {"": None},
+)
 _PARAMETERS = ("id", "note", "as", "result", "timeout_s", "limit", "after_index", "state", "states", "consistency")
 _TOKEN = FencingToken(9, 9)
 

@@ -99,6 +99,16 @@ def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideReso
     stage.later(1500 * MILLISECOND, cut_off)
 
 
+@kind("operator.pause", *_BACKLOG, number("after_ms", 0, 1000), lasting(200, 8000))
+def pause(
+    stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, after_ms: int, for_ns: int
+) -> None:
+    """Pause a busy resource for a while."""
+    _build_backlog(stage, leader, resource, count, pick)
+    for method, after_ns in (("resource.pause", 0), ("resource.resume", for_ns)):
+        stage.later(after_ms * MILLISECOND + after_ns, partial(stage.other_client().call, method, name=resource.name))
+
+
 @kind("operator.many-claims", number("which", 0, 999))
 def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> bool:
     """A leader executes a command and is cut off before it can record that. While the resource is down, another one is

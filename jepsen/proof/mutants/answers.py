@@ -25,8 +25,8 @@ _LIST_FOR_ORDERED_SET = (
 
 
 def _focus(kinds: str, resources: str = "ledger", **settings: float) -> Focus:
-    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": 3, "wishes": 0}
-    return Focus(kinds, {"resources": resources, **usual, **settings})
+    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": 3}
+    return Focus(kinds, {"resources": resources, "wishes": 0, "rate": 0, **usual, **settings})
 
 
 FOCUSED: dict[Mutant, Focus] = {
@@ -62,7 +62,7 @@ FOCUSED: dict[Mutant, Focus] = {
     ): _focus("operator.many-claims", "ledger wide", queryable=0),
     _mutant(
         "a lagging node answers that a command is dead",
-        ClientService.submit,
+        ClientService._submit,
         " and operation.state is not _DEAD",
         "",
     ): _focus("operator.lagging-node"),
@@ -75,7 +75,7 @@ FOCUSED: dict[Mutant, Focus] = {
         "if not envelope.operation_id or envelope.retention is None:",
         "if True:",
     ): _focus("clients.subscribers"),
-    _mutant("proposals are not checked before the log", ClientService.propose, "check(body)", "pass"): _focus(
+    _mutant("proposals are not checked before the log", ClientService._propose, "check(body)", "pass"): _focus(
         "clients.garbage"
     ),
     _mutant(

@@ -11,6 +11,7 @@ from ....raft.effects.deadlines import Deadlines
 from ....raft.effects.dispatcher import Dispatcher
 from ....raft.effects.queue import DispatchQueue
 from ....raft.effects.resource_session import ResourceSession
+from ....raft.effects.throttle import Throttle
 from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
 from ....raft.node.service import ClientService
@@ -89,6 +90,20 @@ MUTANTS = (
         Deadlines._expire,
         "elif operation.state in _FREE:",
         "elif False:",
+    ),
+    _mutant("a paused resource is sent more commands", Dispatcher.paused.fget, "return ", "return False and "),  # type: ignore[attr-defined]
+    _mutant(
+        "an attempt that waited for its dispatch ignores a pause",
+        Dispatcher.dispatched,
+        "live and self.paused",
+        "False",
+    ),
+    _mutant("attempts do not count against the rate", Throttle.started, "commands * self._interval_ns", "0"),
+    _mutant(
+        "a new leader starts with a full burst",
+        Throttle.__init__,
+        "self._empty_at_ns = now_ns",
+        "self._empty_at_ns = 0",
     ),
     _mutant("a retry is woken by nothing", Dispatcher.pump, "queue.wake(cluster_now)", "pass"),
     _mutant(

@@ -15,6 +15,7 @@ _POWER_CUTS = Focus("disk.power-cut", {"segment_kib": 4, "snapshot_entries": 8})
 _FAILING_LANES = Focus("clients.burst", {"failing": 0.3})
 _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout_ms": 1500, "stall_bound_ms": 1000}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
+_RATED = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
 
 RARE = {
     **{mutant.name: focus for mutant, focus in (scopes.FOCUSED | answers.FOCUSED).items()},
@@ -68,6 +69,12 @@ RARE = {
     "what has failed in a lane does not hold up the rest of its batch": _FAILING_LANES,
     "a head in doubt is passed by": Focus("resource.zombie", _KILLED.settings),
     "no answer of a naked resource is taken for a failure that may be repeated": _LOST_ANSWERS,
+    "a paused resource is sent more commands": Focus("operator.pause", {"level": 3}),
+    "an attempt that waited for its dispatch ignores a pause": Focus(
+        "operator.pause", {"level": 3, "resources": "keyed", "think_ms": 3000, **_SLOW_LINKS}
+    ),
+    "attempts do not count against the rate": Focus("clients.burst", _RATED),
+    "a new leader starts with a full burst": Focus("clients.burst membership.transfer", _RATED),
     "a deadline is looked at by nobody": Focus("resource.down", {"wishes": 1, "think_ms": 100}),
     "whoever waits hears that another's entry was committed as his own": Focus(
         "network.long-tail", {"snapshot_entries": 0, "election_timeout_ms": 2400}

@@ -1,0 +1,66 @@
+"""Pauses and rate limits hold, also across failovers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ...raft.core.entry import Entry
+from ...raft.core.options import SECOND
+from ...raft.core.token import FencingToken
+from ..sim.resource import OutsideResource
+from .ledger import Ledger
+from .observed import ObservedNode
+from .property import Property
+
+
+class PauseHolds(Property):
+    """Once a node has applied a pause, it sends only what it had already handed to its effects thread."""
+
+    name = "pause"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._allowed: dict[tuple[str, int, str], int] = {}
+        """By node, boot and paused resource: how many more calls may leave."""
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        pauses = node.node.applier.cluster.pauses
+        for resource in self.ledger.world.resources if pauses or self._allowed else ():
+            if resource in pauses:
+                self._allowed.setdefault((node.name, node.boot, resource), node.node.runtime.unfinished)
+            else:
+                self._allowed.pop((node.name, node.boot, resource), None)
+
+    def leaving(self, node: ObservedNode, resource: str, token: FencingToken) -> None:
+        if resource in node.node.applier.cluster.pauses:
+            key = (node.name, node.boot, resource)
+            if not self._allowed.get(key):
+                raise self.broken(f"{node} sends a call to {resource}, which is paused")
+            self._allowed[key] -= 1
+
+
+class RateHolds(Property):
+    """In any time T, a resource is sent at most ``burst + rate * T`` attempts, whichever leaders send them.
+
+    Attempts are counted when they are sent, which can be long after they were started. So the batches that two leaders
+    can have waiting are allowed in addition.
+    """
+
+    name = "rate"
+
+    def finished(self) -> None:
+        for resource in self.ledger.world.resources.values():
+            if resource.spec.dispatch.interval_ns:
+                self._check(resource)
+
+    def _check(self, resource: OutsideResource) -> None:
+        spec = resource.spec
+        interval_ns, most = spec.dispatch.interval_ns, spec.dispatch.burst + 2 * spec.concurrency * spec.batch_limit
+        paid_until_ns = 0
+        for call in sorted(resource.calls, key=lambda call: call.sent_ns):
+            paid_until_ns = max(paid_until_ns, call.sent_ns) + len(call.attempts) * interval_ns
+            if paid_until_ns - call.sent_ns > most * interval_ns:
+                raise self.broken(
+                    f"with call {call.number}, {resource.name} was sent more than {most} attempts beyond its rate of "
+                    f"{SECOND / interval_ns:g} a second"
+                )
