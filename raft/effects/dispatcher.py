@@ -143,6 +143,8 @@ class Dispatcher:
                 self.throttle.started(len(operations), cluster_now)
                 batch = self._start(operations)
                 self._paced_until_ns = now + PACE_NS if batch.deferred else 0
+            elif queue.has_ready:
+                return cluster_now  # It has skipped enough for one turn.
         return queue.next_wake_ns()
 
     def _concurrency(self) -> int:

@@ -25,6 +25,8 @@ BLOCKED_LANES_SHOWN = 10
 PROBE_SEARCH_MAX = 1000
 BATCH_BYTES_MAX = 16 << 20
 """A batch ends once its payloads reach this size, because they are hashed and archived on the node's loop."""
+EXAMINED_MAX = 2000
+"""Items that one call may wake or skip. A hundred thousand commands can become due, or expire, at the same time."""
 
 
 class DispatchQueue:
@@ -192,7 +194,9 @@ class DispatchQueue:
         """
         batch: list[Operation] = []
         ready, room = self._ready, BATCH_BYTES_MAX
-        while ready and len(batch) < limit and room > 0:
+        for _ in range(limit + EXAMINED_MAX):
+            if not ready or len(batch) >= limit or room <= 0:
+                break
             if isolated and self._head_id(next(iter(ready))) in isolated:
                 if batch:
                     break
@@ -275,10 +279,12 @@ class DispatchQueue:
         self._enter_lane(name)
 
     def wake(self, cluster_time_ns: int) -> None:
-        """Move due items to the ready queue."""
+        """Move due items to the ready queue. If there are too many, :meth:`next_wake_ns` stays in the past."""
         if cluster_time_ns > self._now_ns:
             self._now_ns = cluster_time_ns
-        while self._waiting and self._waiting[0][0] <= cluster_time_ns:
+        for _ in range(EXAMINED_MAX):
+            if not self._waiting or self._waiting[0][0] > cluster_time_ns:
+                break
             due_ns, place, _, item = heapq.heappop(self._waiting)
             if isinstance(item, str) or ((item.place, due_of(item)) == (place, due_ns) and item not in self._taken):
                 self._ready[item] = None

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.policy import RetryPolicy, age_ns, judge
-from fencepost.raft.effects.queue import DispatchQueue
+from fencepost.raft.effects.queue import EXAMINED_MAX, DispatchQueue
 from fencepost.raft.outbox.operation import TERMINAL, HistoryRow, Operation, OperationState
 from fencepost.raft.outbox.transitions import Verdict
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Guarantee
@@ -29,6 +29,26 @@ def test_without_lanes_it_is_log_order() -> None:
     assert taken(queue, 2) == [1, 2]
     assert taken(queue) == [3, 4, 5]
     assert not queue.has_ready
+
+
+def test_many_due_commands_are_woken_in_steps() -> None:
+    queue = DispatchQueue(frozenset({"credit"}))
+    for each in map(operation, range(EXAMINED_MAX + 1)):
+        each.not_before_ns = 5
+        queue.offer(each)
+    queue.wake(9)
+    assert (taken(queue, 2 * EXAMINED_MAX), queue.next_wake_ns()) == (list(range(EXAMINED_MAX)), 5)
+    queue.wake(9)
+    assert (taken(queue), queue.next_wake_ns()) == ([EXAMINED_MAX], 0)
+
+
+def test_many_expired_commands_are_skipped_in_steps() -> None:
+    queue, last = DispatchQueue(frozenset({"credit"})), EXAMINED_MAX + 200
+    for each in map(operation, range(last + 1)):
+        each.deadline_ns = 5 if each.index < last else 0
+        queue.offer(each)
+    queue.wake(9)
+    assert (taken(queue), taken(queue)) == ([], [last])
 
 
 def test_s52_a_lane_is_busy_from_take_to_release() -> None:
