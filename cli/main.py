@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 from typing import NoReturn
@@ -225,7 +226,11 @@ def fencepost() -> None:
 
 def main() -> NoReturn:
     """The console script. Ends the process with an exit code that ``fencepost --help`` lists."""
+    # Most of a short command's objects are modules and classes, which live until the end. Searching them for cycles,
+    # while they are imported and again at exit, would take a quarter of its time.
+    gc.set_threshold(50_000)
     code = fencepost.main(standalone_mode=False)
+    gc.freeze()
     if threading.active_count() > 1:
         schedule_exit(code)
     sys.exit(code)

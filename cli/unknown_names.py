@@ -13,7 +13,6 @@ from contextlib import asynccontextmanager
 
 from msgspec import UNSET
 
-from ..raft.api.status import GetStatus
 from ..raft.core.errors import FencepostError
 from ..resources.common.settings import did_you_mean
 from ..transport.client.api import Client
@@ -21,6 +20,8 @@ from .app import Session, UsageProblem, in_background
 
 _LOOKUP_S = 2.0
 """The longest that the check delays a submission or its exit."""
+_PATIENCE_S = 0.1
+"""A command that is executed within this time has valid names, so nothing is looked up."""
 
 
 def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
@@ -42,6 +43,7 @@ async def warning_if_unknown(
     """Check the names while the block submits. ``linger``: the block does not wait for execution, so may end first."""
 
     async def warn() -> None:
+        await asyncio.sleep(0 if linger else _PATIENCE_S)
         if problem := await _problem(client, resource, effect, None):
             session.render.warning(problem)
             session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
@@ -53,6 +55,8 @@ async def warning_if_unknown(
 
 
 async def _problem(client: Client, resource: str, effect: str, timeout_s: float | None) -> str:
+    from ..raft.api.status import GetStatus
+
     try:
         resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
     except FencepostError:

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum, StrEnum
-from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from .core.command_state import CommandState
-from .core.entry import Entry, Snapshot
 from .core.errors import FencepostError, StorageError
-from .core.events import Persist
-from .core.messages import Message
 from .core.token import FencingToken
 from .values import json_or_text
+
+if TYPE_CHECKING:  # Clients import this module too, and should not wait for the core.
+    from .core.entry import Entry, Snapshot
+    from .core.events import Persist
+    from .core.messages import Message
 
 # -- time and randomness ----------------------------------------------------------------------------
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 import click
-from msgspec import structs
 
 from ...raft.api.commands import CommandSummary, GetCommand, ListCommands, Transition
 from ...raft.api.method import to_wire
@@ -19,12 +18,12 @@ from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.values import suggested
 from ...transport.client.api import Client
+from ...transport.client.listing import Listing
 from ..app import Session, subcommand
 from ..output import Column
 from ..payload import time_option
 from .completers import effect_names, resource_names
 
-PAGE = 500
 POLL_S = 0.1
 
 
@@ -81,7 +80,7 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
 
 
 async def find_commands(
-    client: Client, states: Collection[str], *, limit: int | None, after_index: int | None, **fields: Any
+    client: Client, states: Collection[str], *, limit: int | None, **fields: Any
 ) -> tuple[list[CommandSummary], int | None]:
     """The matching commands, and the index to continue after if ``limit`` ended the search."""
     wanted = tuple(map(OperationState, states))
@@ -90,14 +89,8 @@ async def find_commands(
     query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
     if query.order == "newest" and (await client.ask(GetStatus())).supported_level < 2:
         raise LevelTooLow(f"the leader lists only the oldest first; upgrade it to {FIRST_VERSIONS[2]} or later")
-    found: list[CommandSummary] = []
-    following: int | None = after_index or 0
-    while following is not None and len(found) != limit:
-        size = PAGE if limit is None else min(PAGE, limit - len(found))
-        page = await client.ask(structs.replace(query, limit=size, after_index=following))
-        found += filter(query.matches, page.commands)
-        following = page.next_after or None  # A short or empty page need not be the last.
-    return found, following
+    found = [row async for row in Listing(client.ask, query, limit)]
+    return found, query.after_index or None  # The listing has advanced the query.
 
 
 @subcommand(

@@ -33,7 +33,7 @@ from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
 from .nodes import CLUSTER, THREE, Cluster, unused_address
-from .running import SOURCES, environment, error_of, run, run_json, start
+from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, start
 
 
 def every_command() -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -401,6 +401,18 @@ def test_a_command_loads_only_what_it_needs() -> None:
         [sys.executable, "-c", script], env=environment(), capture_output=True, check=True, timeout=30, text=True
     )
     assert found.stdout.splitlines()[-1] == "[]"
+
+
+def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
+    """Each of these would add several milliseconds to every submission."""
+    program = [sys.executable, "-X", "importtime", *PROGRAM[1:]]
+    words = ("submit", "ledger", "credit", "{}", "--wait", "committed", "--endpoints", shop.endpoints)
+    done = subprocess.run([*program, *words], env=environment(), capture_output=True, check=True, text=True, timeout=60)
+    loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert "fencepost.transport.client.api" in loaded
+    libraries = r"structlog|rich|uvloop|cryptography|sqlite3|csv|difflib|importlib\.metadata"
+    parts = r"storage|jepsen|cli\.bulk|raft\.(node|effects|core\.events|outbox\.machine)|transport\.client\.session"
+    assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []
 
 
 def test_the_proof_is_loaded_by_its_command_alone() -> None:

@@ -8,6 +8,7 @@ import time
 from codecs import BOM_UTF16_LE
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from msgspec import structs
 
@@ -18,7 +19,9 @@ from ..codec import Hello
 from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer
-from .node import NodeTls
+
+if TYPE_CHECKING:  # It logs, and structlog takes longer to import than the rest of a client.
+    from .node import NodeTls
 
 TOKEN_LENGTH_MAX = 1024
 
