@@ -249,7 +249,7 @@ class Guarantee(StrEnum):
     """What a resource can enforce (docs/guarantees.md)."""
 
     FENCED = "fenced"
-    """Checks the token and operation id atomically with the effect. See also ``Resource.refusal_tells``."""
+    """Checks the token and operation id atomically with the effect. See also ``refusal_is_definite``."""
     KEYED = "keyed"
     """Deduplicates by operation id within a time window, but does not check the token."""
     NAKED = "naked"
@@ -291,6 +291,8 @@ class AttemptStatus(IntEnum):
 
 
 class AttemptOutcome(NamedTuple):
+    """The result of one attempt, as ``Resource.execute`` returns it."""
+
     status: AttemptStatus
     result: bytes
     """The operation's original result as JSON; empty unless SUCCEEDED."""
@@ -311,9 +313,15 @@ class Found(StrEnum):
 
 
 class Answered(NamedTuple):
+    """What a resource's ``query`` found out about an operation."""
+
     found: Found
     result: bytes = b""
     """The original result, if applied and known."""
+
+
+QueryResult = Answered
+QueryStatus = Found
 
 
 class Fence(NamedTuple):
@@ -343,6 +351,11 @@ class Resource(Protocol):
     ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async
     revoke(token)``: cancels the work of a deposed leader. ``no_modes``: two strings, why it is not a
     :class:`ModalResource` and what to do instead.
+
+    Two flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
+    records and then recognises old operations only by log position. A redriven command gets a new position, so its
+    earlier outcome must be known first. ``refusal_is_definite`` (or ``refusal_tells``): it deduplicates before
+    refusing, so that a refusal proves that no earlier attempt was applied.
     """
 
     name: str
@@ -353,15 +366,6 @@ class Resource(Protocol):
     """Maximum concurrent ``execute`` calls."""
 
     @property
-    def dedupes_by_place(self) -> bool:
-        """Whether it drops old records and then recognises old operations only by log position. A redriven command
-        gets a new position, so its earlier outcome must be known first."""
-
-    @property
-    def refusal_tells(self) -> bool:
-        """Whether it deduplicates before refusing, so that a refusal proves that no earlier attempt was applied."""
-
-    @property
     def guarantee(self) -> Guarantee:
         """The current guarantee. ``open`` and ``claim`` may change it, and explain a weaker one in the optional
         attribute ``guarantee_reason``."""
@@ -370,7 +374,8 @@ class Resource(Protocol):
     def kind(self) -> str:
         """The value of ``kind`` in the configuration file."""
 
-    async def open(self) -> None: ...
+    async def open(self) -> None:
+        """Connect and prepare the target. Called before each claim, so it must be harmless to repeat."""
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         """Durably raise the fence to ``token``, and return the previous fence, if any."""
@@ -379,9 +384,19 @@ class Resource(Protocol):
         """Execute in order and return one outcome per attempt. If an attempt does not succeed, the later attempts of
         its lane are NOT_ATTEMPTED."""
 
-    async def fence(self) -> Fence | None: ...
+    async def fence(self) -> Fence | None:
+        """The highest fence that the target has stored, or None if it has none."""
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """Release connections and threads. Called when the node stops, even if ``open`` never was."""
+
+
+def dedupes_by_position(resource: Resource) -> bool:
+    return getattr(resource, "dedupes_by_position", getattr(resource, "dedupes_by_place", False))
+
+
+def refusal_is_definite(resource: Resource) -> bool:
+    return getattr(resource, "refusal_is_definite", getattr(resource, "refusal_tells", False))
 
 
 @runtime_checkable

@@ -29,9 +29,11 @@ class TlsSettings:
 
     @property
     def enabled(self) -> bool:
+        """Whether any TLS setting is given."""
         return self != TlsSettings()
 
     def problem(self) -> str:
+        """Why these settings cannot work, or an empty string. The files are not read."""
         if self.min_version not in ("1.2", "1.3"):
             return 'min_version must be "1.2" or "1.3"'
         missing = [key for key in ("ca", "cert", "key") if not getattr(self, key)]

@@ -45,8 +45,17 @@ class CellReport:
     verdicts: tuple[tuple[Guarantee, Verdict], ...] = ()
     """The verdict for every guarantee."""
 
-    def by(self, guarantee: Guarantee) -> Verdict:
+    def verdict_for(self, guarantee: Guarantee) -> Verdict:
+        """This cell's verdict if ``guarantee`` had been declared."""
         return dict(self.verdicts)[guarantee]
+
+    by = verdict_for
+    """The earlier name of :meth:`verdict_for`."""
+
+    @property
+    def fallback(self) -> Guarantee | None:
+        """Another name for ``rather``."""
+        return self.rather
 
     def lines(self) -> list[str]:
         """The cell as text."""
@@ -70,10 +79,12 @@ class Report:
 
     @property
     def violated(self) -> tuple[CellReport, ...]:
+        """The cells that violate the declared guarantee."""
         return tuple(cell for cell in self.cells if cell.verdict is Verdict.VIOLATED)
 
     @property
     def not_shown(self) -> tuple[CellReport, ...]:
+        """The cells that could not be tested in this world."""
         return tuple(cell for cell in self.cells if cell.verdict is Verdict.NOT_SHOWN)
 
     @property
@@ -82,9 +93,17 @@ class Report:
         return self._strongest(Verdict.VIOLATED, Verdict.NOT_SHOWN)
 
     @property
-    def standing(self) -> Guarantee | None:
+    def not_refuted(self) -> Guarantee | None:
         """The strongest guarantee that no cell violates, whether or not all of it was shown."""
         return self._strongest(Verdict.VIOLATED)
+
+    standing = not_refuted
+    """The earlier name of ``not_refuted``."""
+
+    @property
+    def total_cells(self) -> int:
+        """Another name for ``cells_of_all``."""
+        return self.cells_of_all
 
     def cell(self, name: str) -> CellReport:
         """Raises :class:`KeyError` if that cell was not run."""
@@ -110,13 +129,13 @@ class Report:
             lines += cell.lines()
         part = f" by these {len(self.cells)} of {self.cells_of_all} cells" if self.cells_of_all else ""
         lines.append(f"the strongest guarantee that was shown{part}: {self.shown or 'none, not even naked'}")
-        if self.standing is not self.shown and self.standing is not None:
-            lacking = [c.title for c in self.cells if c.by(self.standing) is Verdict.NOT_SHOWN]
-            lines.append(f"no cell violates {self.standing}, but this was not shown: {', '.join(lacking)}")
+        if self.not_refuted is not self.shown and self.not_refuted is not None:
+            lacking = [c.title for c in self.cells if c.verdict_for(self.not_refuted) is Verdict.NOT_SHOWN]
+            lines.append(f"no cell violates {self.not_refuted}, but this was not shown: {', '.join(lacking)}")
         return "\n".join(lines)
 
     def _strongest(self, *wrong: Verdict) -> Guarantee | None:
         for guarantee in STRONGEST_FIRST:
-            if not any(cell.by(guarantee) in wrong for cell in self.cells):
+            if not any(cell.verdict_for(guarantee) in wrong for cell in self.cells):
                 return guarantee
         return None

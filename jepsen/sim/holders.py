@@ -11,7 +11,8 @@ import msgspec
 
 from ...raft.core.errors import FencepostError, NoEndpoint
 from ...transport.backoff import SystemRandomness
-from ...transport.client.claim import TTL_S, terms_of
+from ...transport.client.api import TTL_S
+from ...transport.client.claim import terms_of
 from ...transport.client.holder import Campaign
 from ...transport.client.session import Session
 from .clock import SimClock

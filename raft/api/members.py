@@ -23,6 +23,7 @@ class Membership(Struct):
 
     @classmethod
     def of(cls, given: Configuration) -> Membership:
+        """The description of the Raft core's configuration."""
         nodes = given.voters, given.outgoing, given.learners, given.learners_next, given.retired
         voters, outgoing, learners, learners_next, retired = map(list, nodes)
         addresses = dict(given.addresses)

@@ -12,7 +12,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ..core.errors import FenceError, Outcome, ResourceUnavailable
-from ..ports import Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, QueryableResource, Resource
+from ..ports import (
+    Attempt,
+    AttemptOutcome,
+    AttemptStatus,
+    Found,
+    Guarantee,
+    QueryableResource,
+    Resource,
+    refusal_is_definite,
+)
 from .batch import checked_answer, is_definite, text_of
 from .timeouts import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
 
@@ -39,7 +48,7 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
                 found, result = checked_answer(resource.name, await resource.query(attempts[0]))
             if found is Found.APPLIED:
                 return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", True)
-            if found is Found.NOT_APPLIED and resource.absence_is_final and resource.refusal_tells:
+            if found is Found.NOT_APPLIED and resource.absence_is_final and refusal_is_definite(resource):
                 return AttemptOutcome(AttemptStatus.RETRY, b"", text_of(error), False)
     return None
 

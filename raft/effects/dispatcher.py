@@ -12,7 +12,7 @@ from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.transitions import Verdict
-from ..ports import AttemptOutcome, AttemptStatus, Guarantee
+from ..ports import AttemptOutcome, AttemptStatus, Guarantee, dedupes_by_position, refusal_is_definite
 from .authority import Authority
 from .batch import Batch, attempt_of, checked, in_parts, is_definite, storable, text_of
 from .blame import OUTAGES, Suspects, diagnose
@@ -162,7 +162,7 @@ class Dispatcher:
             return False
         # A redrive at a new place relies on the count of lost attempts, as does giving up a command that kills leaders.
         term = self._authority.token.term
-        return not self._resource.dedupes_by_place and all(each.term == term for each in operations)
+        return not dedupes_by_position(self._resource) and all(each.term == term for each in operations)
 
     def _start(self, operations: list[Operation]) -> Batch:
         attempts = [
@@ -308,7 +308,7 @@ class Dispatcher:
             self.late(batch)
             return
         now = self._cluster_time_ns()
-        refusal_tells = self._resource.refusal_tells and not batch.raised
+        refusal_tells = refusal_is_definite(self._resource) and not batch.raised
         rows = [
             new_tuple(OutcomeRow, (operation.index, attempt.number, _SUCCESS, outcome.result, "", 0))
             if outcome.status == _SUCCEEDED

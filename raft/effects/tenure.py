@@ -11,7 +11,7 @@ from ..core.token import token_json
 from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, Election
 from ..outbox.machine import SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
-from ..ports import Answered
+from ..ports import Answered, dedupes_by_position
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .context import EffectsContext
@@ -148,7 +148,7 @@ class Tenure:
 
     def dedupes_by_place(self, name: str) -> bool:
         """Whether the resource recognises a repeat in a lane by its place alone."""
-        return name in self._sessions and self._sessions[name].resource.dedupes_by_place
+        return name in self._sessions and dedupes_by_position(self._sessions[name].resource)
 
     def claim_again(self, name: str) -> None:
         """Claim a resource's fence again, for example after it was restored from a backup."""

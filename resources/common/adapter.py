@@ -32,6 +32,7 @@ class Adapter(ABC):
         self._cluster_id = cluster_id
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        """Execute a batch in order, and return one outcome per attempt."""
         if len(attempts) > self.batch_limit:
             raise AssertionError(f"{len(attempts)} attempts for a batch limit of {self.batch_limit}")
         return await self._batch(token, holder, attempts)
@@ -57,6 +58,7 @@ class LocalFenceAdapter(Adapter):
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome: ...
 
     async def fence(self) -> Fence | None:
+        """The highest token that this process has seen. The target is not asked."""
         return fence_of(self._fence)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:

@@ -22,11 +22,12 @@ class Known(NamedTuple):
 
 
 def succeeded(result: bytes) -> AttemptOutcome:
+    """The effect was applied. ``result`` is JSON, and becomes the command's result."""
     return new_tuple(AttemptOutcome, (AttemptStatus.SUCCEEDED, result, "", False, 0))
 
 
 def failed(error: Exception | str, *, replayed: bool = False) -> AttemptOutcome:
-    """``replayed``: this is the stored outcome of the first attempt."""
+    """Permanently refused, and not applied. ``replayed``: this is the stored outcome of the first attempt."""
     return AttemptOutcome(AttemptStatus.FAILED, b"", str(error), replayed)
 
 
@@ -40,6 +41,7 @@ def replayed(result: bytes) -> AttemptOutcome:
 
 
 def unknown(why: str) -> AttemptOutcome:
+    """The effect may or may not have been applied, for example because the answer was lost."""
     return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False)
 
 
@@ -52,6 +54,7 @@ def waits(why: str) -> AttemptOutcome:
 
 
 def unknown_effect(attempt: Attempt) -> AttemptOutcome:
+    """The command waits, because this node does not define its effect."""
     return waits(f"this node knows no effect {attempt.effect!r} of this resource")
 
 

@@ -103,6 +103,7 @@ class Template:
         return b"".join(part.render(values) if isinstance(part, _Field) else part for part in self._parts)
 
     def fill(self, values: Values) -> str:
+        """Like :meth:`bytes`, but returns text."""
         return _decode(self.bytes(values))
 
     def value(self, values: Values) -> Any:

@@ -179,6 +179,8 @@ def size(low: int, high: int) -> Kind:
 
 
 def choice(*values: str) -> Kind:
+    """A setting that is one of these strings."""
+
     def parse(value: Any, _folder: Path) -> str:
         if value not in values:
             raise ValueError(f"{show(value)} is not one of {', '.join(values)}{did_you_mean(str(value), values)}")
@@ -188,12 +190,17 @@ def choice(*values: str) -> Kind:
 
 
 TEXT = Kind("text", lambda value, _folder: _parse_text(value))
+"""A string that is not empty."""
 NAME = Kind("name", lambda value, _folder: parse_name(value))
+"""A name of up to 64 letters, digits, underscores, dots and dashes."""
 ADDRESS = Kind("host:port", lambda value, _folder: parse_address(value))
 DURATION = Kind("duration", _duration_value)
+"""A positive duration such as ``"150ms"`` or ``"1h30m"``. The field holds nanoseconds."""
 PAUSE = Kind("duration", _pause_value)
 BOOL = Kind("true or false", lambda value, _folder: _parse_bool(value), text=False)
+"""A setting that is ``true`` or ``false``."""
 PATH = Kind("path", _parse_path)
+"""A path, relative to the configuration file's directory. The field holds a ``Path``."""
 SQL = Kind("SQL text or @file", _parse_sql)
 
 

@@ -23,6 +23,7 @@ def _parse_variable(value: Any, _folder: Path) -> str:
 
 
 VARIABLE = Kind("environment variable", _parse_variable)
+"""The name of an environment variable. Read its value with ``ResourceSettings.secret``."""
 
 
 def word_lists(noun: str, example: str) -> Kind:
@@ -73,8 +74,10 @@ def parse_http_url(url: str, *, with_path: bool) -> str:
 class ServerSettings(ResourceSettings):
     """A server whose URL is in the file, or in the environment if it has a password."""
 
-    schemes: ClassVar[tuple[str, ...]]
-    example_url: ClassVar[str]
+    schemes: ClassVar[tuple[str, ...]] = ()
+    """The URL schemes that are accepted. If there are none, any is."""
+    example_url: ClassVar[str] = "scheme://host:port"
+    """Shown to a user who has not set an address."""
 
     url: str = setting("url", TEXT, "the server's URL, without a password", default="")
     url_env: str = setting(
@@ -91,7 +94,7 @@ class ServerSettings(ResourceSettings):
             return
         if is_malformed(self.url):
             yield "url", f"not an address: it {MALFORMED}"
-        elif (parts := urlsplit(self.url)).scheme not in self.schemes:
+        elif (parts := urlsplit(self.url)).scheme not in self.schemes and self.schemes:
             yield "url", f"must begin with {self.schemes[0]}://" + did_you_mean(parts.scheme, self.schemes)
         elif parts.password is not None or "password=" in parts.query:
             yield "url", "holds a password; put the whole address into an environment variable and set url_env"
@@ -103,7 +106,7 @@ class ServerSettings(ResourceSettings):
         url = self.secret(environment, self.url_env)
         if is_malformed(url):
             raise malformed(self.name, f"the url in {self.url_env}")
-        if urlsplit(url).scheme not in self.schemes:
+        if urlsplit(url).scheme not in self.schemes and self.schemes:
             raise ConfigurationError(
                 f"resource {self.name!r}: the url in {self.url_env} does not begin with {self.schemes[0]}://",
                 next_step=f"correct {self.url_env} where the node runs",

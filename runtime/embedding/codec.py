@@ -19,9 +19,11 @@ class Codec(Protocol[T]):
     bytes, because commands with the same id are compared by their encoding.
     """
 
-    def encode(self, value: T) -> bytes: ...
+    def encode(self, value: T) -> bytes:
+        """The bytes that stand for ``value``."""
 
-    def decode(self, data: bytes) -> T: ...
+    def decode(self, data: bytes) -> T:
+        """The value that :meth:`encode` turned into ``data``."""
 
 
 class MsgpackCodec(Generic[T]):

@@ -39,6 +39,7 @@ class Retry:
     backoff_max_s: Duration = 30.0
 
     def policy(self) -> RetryPolicy:
+        """These settings in the form that the dispatcher uses."""
         return RetryPolicy(
             max_attempts=None if isinstance(self.max_attempts, _Default) else self.max_attempts,
             backoff_ns=max(duration_ns(self.backoff_s), 0),

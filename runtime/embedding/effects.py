@@ -84,6 +84,7 @@ class Effect(Generic[P, R]):
 
     @property
     def is_handler(self) -> bool:
+        """Whether a Python function executes this effect."""
         return self._function is not None
 
     def handler(self) -> Handler:

@@ -15,8 +15,8 @@ from ...raft.api.members import Member, Membership
 from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
 from ...raft.node.reads import Consistency
 from ...raft.times import Duration, seconds
+from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
-from ...transport.client.claim import TTL_S
 from ...transport.client.holder import Campaign
 from ..parts import Parts, Platform
 from .admission import MachineUse, acquire, check_methods

@@ -1,6 +1,6 @@
 """What a package needs to add a kind of resource, beside ``Resource`` and its values in :mod:`fencepost`."""
 
-from .resources.common.outcomes import failed, succeeded, unknown_effect
+from .resources.common.outcomes import again, failed, succeeded, unknown, unknown_effect
 from .resources.common.payload_template import NotBindable, Template, Values
 from .resources.common.registration import Finding, ResourceSettings
 from .resources.common.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
@@ -19,11 +19,13 @@ __all__ = [
     "ServerSettings",
     "Template",
     "Values",
+    "again",
     "choice",
     "count",
     "failed",
     "setting",
     "size",
     "succeeded",
+    "unknown",
     "unknown_effect",
 ]

@@ -24,7 +24,7 @@ from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.runtime.sources.settings import KINDS as SOURCE_KINDS
 from fencepost.transport.client.settings import ClientSettings
 
-from . import facts
+from . import facts, python_reference
 from .tree import ROOT
 
 FOLDER = ROOT / "docs" / "reference"
@@ -39,6 +39,7 @@ def pages() -> dict[str, str]:
         "configuration.md": [*_configuration(), *_client()],
         "errors.md": _errors(),
         "limits.md": _limits(),
+        "python.md": python_reference.page(),
     }
     return {name: "\n".join([NOTICE, *lines]).rstrip() + "\n" for name, lines in parts.items()}
 

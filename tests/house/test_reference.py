@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fencepost.cli.main import fencepost as root
+from fencepost.transport.codec import Ping
 
-from . import facts, reference
+from . import facts, python_reference, reference
 
 
 def test_the_pages_are_up_to_date() -> None:
@@ -35,3 +36,21 @@ def test_every_command_is_there() -> None:
     paths = [path for path, _ in reference.commands(root)]
     assert len(paths) > 10
     assert [path for path in paths if f"## {path}\n" not in page] == []
+
+
+def test_every_public_name_and_method_has_a_docstring() -> None:
+    assert list(python_reference.undocumented()) == []
+
+
+def test_a_generated_docstring_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencepost.plugin.__all__", ["Ping"])
+    monkeypatch.setattr("fencepost.plugin.Ping", Ping, raising=False)
+    assert Ping.__doc__, "NamedTuple makes one"
+    assert list(python_reference.undocumented()) == ["fencepost.plugin.Ping"]
+
+
+def test_the_python_page_has_inherited_methods_and_no_wiring() -> None:
+    page = reference.pages()["python.md"]
+    assert all(f"#### {name}\n" in page for name in ("Client.submit", "Client.status"))
+    assert "- `status`. The blocking form of `Client.status`." in page
+    assert "Outbox.bind" not in page

@@ -16,7 +16,6 @@ from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials
 from .admin import AdminClient
 from .bulk import C, submit_window
-from .claim import TTL_S, terms_of
 from .command import converted
 from .engine import Engine
 from .link import ClientOptions
@@ -26,6 +25,9 @@ from .search import SWEEP_S
 
 if TYPE_CHECKING:
     from .holder import Campaign
+
+TTL_S = 10.0
+"""The default duration of a lease."""
 
 
 class Client(AdminClient):
@@ -178,6 +180,7 @@ class Client(AdminClient):
         :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
         """
         from .channel import session_of  # Imported here, because most programs hold no scope.
+        from .claim import terms_of
         from .holder import Campaign
 
         terms = terms_of(scope, ttl_s, margin_s, holder, timeout_s)

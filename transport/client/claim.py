@@ -16,7 +16,6 @@ from ...raft.coordination.protocol import TTL_MAX_S, TTL_MIN_S, checked_name
 from ...raft.core.errors import CommandInvalid, FencepostError
 from ...raft.times import Duration
 
-TTL_S = 10.0
 DRIFT = 0.01
 """The share of the TTL by which the leader's clock may run ahead of the holder's without using up the margin."""
 

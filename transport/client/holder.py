@@ -43,6 +43,7 @@ class Holding:
 
     @property
     def state(self) -> LeaseState:
+        """The state of the lease at this moment, by the local clock."""
         return self._claim.state(self._session.now_ns())
 
     @property

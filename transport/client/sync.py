@@ -19,9 +19,8 @@ from ...raft.core.errors import FencepostError
 from ...raft.ports import Answer, Wait
 from ...raft.times import Duration
 from ..tls.credentials import Credentials
-from .api import Client
+from .api import TTL_S, Client
 from .bulk import C
-from .claim import TTL_S
 from .listing import Listing
 from .requests import closed_error
 from .sync_holder import SyncLeader, lead_blocking

@@ -1,0 +1,198 @@
+"""Generates docs/reference/python.md from the docstrings of the public modules.
+
+Everything is read from the source, so a docstring that ``NamedTuple``, ``dataclass`` or ``Enum`` generates does not
+count, annotations appear as they were written, and the page is the same on every version of Python.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import sys
+from collections.abc import Iterator
+from functools import cache
+from importlib import import_module
+from importlib.util import resolve_name
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, NamedTuple
+
+MODULES = ("fencepost", "fencepost.guards", "fencepost.testing", "fencepost.plugin")
+WIDTH = 100
+_SELF_EVIDENT = {"__init__", "__new__", "__call__"}
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+class Definition(NamedTuple):
+    name: str
+    node: ast.stmt
+    doc: str
+
+
+def _definitions(body: list[ast.stmt]) -> dict[str, Definition]:
+    """The names that a module or class defines. A variable's docstring is the string that follows it."""
+    found: dict[str, Definition] = {}
+    for node, following in pairwise([*body, None]):
+        if isinstance(node, ast.ClassDef | Function):
+            if not any(ast.unparse(each).endswith((".setter", "overload")) for each in node.decorator_list):
+                found[node.name] = Definition(node.name, node, ast.get_docstring(node) or "")
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            target = ast.unparse(node.target if isinstance(node, ast.AnnAssign) else node.targets[0])
+            text = getattr(following.value, "value", "") if isinstance(following, ast.Expr) else ""
+            found[target] = Definition(target, node, inspect.cleandoc(text) if isinstance(text, str) else "")
+    return found
+
+
+@cache
+def _source(module: str) -> ast.Module:
+    return ast.parse(Path(import_module(module).__file__).read_text(encoding="utf-8"))
+
+
+def _find(module: str, name: str) -> Definition:
+    """The definition of a name that a module exports."""
+    value = getattr(import_module(module), name)
+    if inspect.isclass(value) or inspect.isfunction(value):
+        return _definitions(_source(value.__module__).body)[value.__name__]
+    for node in _source(module).body:
+        if isinstance(node, ast.ImportFrom) and any(alias.name == name for alias in node.names):
+            return _find(resolve_name("." * node.level + node.module, sys.modules[module].__package__), name)
+    return _definitions(_source(module).body)[name]
+
+
+def _members(cls: type) -> dict[str, Definition]:
+    """The public members of a class, with those it inherits from classes that have no entry of their own."""
+    public = [value for module in MODULES for _, value in _exports(module)]
+    found: dict[str, Definition] = {}
+    has_entry = False
+    for base in cls.__mro__:
+        has_entry = has_entry or (base is not cls and base in public)
+        if base.__module__.startswith("fencepost."):
+            own = _definitions(_definitions(_source(base.__module__).body)[base.__name__].node.body)
+            if isinstance(init := getattr(own.get("__init__"), "node", None), ast.FunctionDef):
+                assigned = _definitions(init.body).items()
+                own |= {name[5:]: each for name, each in assigned if name.startswith("self.") and each.doc}
+            for name, each in own.items():
+                if wrapped := re.fullmatch(r"\w+ = _\w+\((Client\.\w+)\)", ast.unparse(each.node)):
+                    each = Definition(name, ast.Pass(), f"The blocking form of ``{wrapped[1]}``.")
+                if name in found:  # An override inherits the docstring.
+                    found[name] = found[name]._replace(doc=found[name].doc or each.doc)
+                elif not has_entry:
+                    found[name] = each
+    return {name: each for name, each in found.items() if not name.startswith("_") or name in _SELF_EVIDENT}
+
+
+def _exports(module: str) -> list[tuple[str, Any]]:
+    loaded = import_module(module)
+    return [(name, getattr(loaded, name)) for name in sorted(loaded.__all__, key=str.lower) if name[0] != "_"]
+
+
+def undocumented() -> Iterator[str]:
+    """The public names, methods and properties that have no docstring. A field may do without one."""
+    for module in MODULES:
+        for name, value in _exports(module):
+            if not _find(module, name).doc:
+                yield f"{module}.{name}"
+            for member, each in _members(value).items() if inspect.isclass(value) else ():
+                if isinstance(each.node, Function) and not each.doc and member not in _SELF_EVIDENT:
+                    yield f"{module}.{name}.{member}"
+
+
+# -- markdown ----------------------------------------------------------------------------------------
+
+
+def page() -> Iterator[str]:
+    yield "# Python API\n"
+    yield "These are all the public names. For an introduction, see [Python](../python.md).\n"
+    for module in MODULES:
+        yield f"## {module}\n"
+        if module != "fencepost":
+            yield _markdown(ast.get_docstring(_source(module)))
+        for name, value in _exports(module):
+            yield f"### {name}\n"
+            definition = _find(module, name)
+            if definition.name != name:
+                yield f"Another name for `{definition.name}`.\n"
+            elif inspect.isclass(value):
+                yield from _class(value, definition)
+            else:
+                if isinstance(definition.node, Function):
+                    yield _signature(name, definition.node)
+                yield _markdown(definition.doc)
+
+
+def _class(cls: type, definition: Definition) -> Iterator[str]:
+    members = _members(cls)
+    constructors = [members.pop(name).node for name in ("__new__", "__init__") if name in members]
+    if issubclass(cls, BaseException):
+        facts = [f"A subclass of `{cls.__base__.__name__}`."]
+        if hasattr(cls, "exit_code"):
+            facts += [f"Code [`{cls.code}`](errors.md#{cls.code.lower()})."]
+        yield _markdown(f"{definition.doc} {' '.join(facts)}")
+        members = {name: each for name, each in members.items() if each.doc}
+    else:
+        if constructors:
+            yield _signature(cls.__name__, constructors[0], returns=False)
+        yield _markdown(definition.doc)
+    methods = {name: each for name, each in members.items() if isinstance(each.node, Function) and not _property(each)}
+    if fields := [_field(name, each) for name, each in members.items() if name not in methods]:
+        yield "\n".join(fields) + "\n"
+    for name, each in methods.items():
+        yield f"#### {cls.__name__}.{name}\n"
+        yield _signature(name, each.node)
+        yield _markdown(each.doc)
+
+
+def _property(member: Definition) -> bool:
+    return any(ast.unparse(each).endswith("property") for each in member.node.decorator_list)
+
+
+def _field(name: str, member: Definition) -> str:
+    node, doc = member.node, member.doc
+    annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
+    default = getattr(node, "value", None)
+    if isinstance(default, ast.Call) and ast.unparse(default.func) == "setting":
+        doc = doc or f"Setting `{default.args[0].value}`: {getattr(default.args[2], 'value', 'see the configuration')}."
+        default = next((each.value for each in default.keywords if each.arg == "default"), None)
+    shown = name + (f": {ast.unparse(annotation)}" if annotation else "")
+    if default is not None and not isinstance(default, ast.Call) and not member.name.startswith("self."):
+        shown += f" = {ast.unparse(default)}"
+    return f"- `{shown}`" + (f". {' '.join(_markdown(doc).split())}" if doc else "")
+
+
+def _signature(name: str, node: Function, *, returns: bool = True) -> str:
+    arguments = node.args
+    positional = [*arguments.posonlyargs, *arguments.args]
+    defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
+
+    def shown(argument: ast.arg, default: ast.expr | None) -> str:
+        return ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+
+    parts = [
+        shown(each, value) for each, value in zip(positional, defaults, strict=True) if each.arg not in ("self", "cls")
+    ]
+    if arguments.vararg or arguments.kwonlyargs:
+        parts.append("*" + (ast.unparse(arguments.vararg) if arguments.vararg else ""))
+    parts += map(shown, arguments.kwonlyargs, arguments.kw_defaults)
+    if arguments.kwarg:
+        parts.append(f"**{ast.unparse(arguments.kwarg)}")
+    head = f"async {name}(" if isinstance(node, ast.AsyncFunctionDef) else f"{name}("
+    tail = f") -> {ast.unparse(node.returns)}" if returns and node.returns else ")"
+    line = head + ", ".join(parts) + tail
+    if len(line) > WIDTH:
+        line = head + "".join(f"\n    {part}," for part in parts) + "\n" + tail
+    return f"```text\n{line}\n```\n"
+
+
+def _markdown(doc: str) -> str:
+    """Convert the little reStructuredText that docstrings use: roles, literals and indented blocks."""
+    parts = []
+    for paragraph in doc.split("\n\n"):
+        if paragraph.startswith("    "):
+            parts.append(f"```text\n{inspect.cleandoc(chr(10) + paragraph)}\n```")
+            continue
+        text = re.sub(r":\w+:`(?:~[\w.]*\.)?([^`]+)`", r"`\1`", paragraph).replace("``", "`")
+        text = re.sub(r"(?<![\w/])docs/([\w/-]+\.md(?:#[\w-]+)?)", r"[\1](../\1)", text)
+        parts.append(re.sub("::$", ":", re.sub(r"\n(?![-*] )\s*", " ", text)))
+    return "\n\n".join(parts).replace("\n```\n\n```text\n", "\n\n") + "\n"
