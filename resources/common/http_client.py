@@ -42,7 +42,7 @@ class HttpClient:
     """A client of the server at ``url``, whose errors say whether a request may have been sent.
 
     It never retries, follows no redirects, keeps no cookies, and ignores proxies and credentials in the environment.
-    ``connect_ns`` includes any wait for one of the ``connections``.
+    A request waits up to ``answer_ns`` for one of the ``connections``.
     """
 
     def __init__(

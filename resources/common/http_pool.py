@@ -17,6 +17,8 @@ from .tls import ClientTls
 IDLE_S = 4.0
 """How long an unused connection may be reused. Many servers close theirs after 5 s, and a request that crosses that
 close has an unknown outcome."""
+OPENING_MAX = 32
+"""Connections that are opened at once. Hundreds of TLS handshakes would share the processor until all had timed out."""
 LOOKUP_KEPT_S = 1.0
 """Connections that are opened together share one DNS lookup and one reading of the certificate files."""
 NEXT_ADDRESS_S = 0.25
@@ -33,6 +35,9 @@ class Pool:
         self._server, self._proxy = server, proxy
         self._connect_s, self._answer_s = connect_s, answer_s
         self._slots = asyncio.Semaphore(size)
+        self._openers = asyncio.Semaphore(OPENING_MAX)
+        self._failure: NotSent | None = None
+        """The latest failure to connect."""
         self._idle: deque[Connection] = deque()
         self._busy: set[Connection] = set()
         self._closed = False
@@ -77,23 +82,45 @@ class Pool:
         if not self._slots.locked() and (connection := self._take_idle()):
             await self._slots.acquire()  # It does not wait.
             return connection
+        failure = self._failure
+        await self._queue_for(self._slots)
+        try:
+            await self._queue_for(self._openers)
+            try:
+                if connection := self._take_idle():
+                    return connection
+                if self._failure is not failure:
+                    # An attempt has failed while this request waited. Waiting for its own would take as long again.
+                    raise NotSent(str(self._failure))
+                return await self._open()
+            finally:
+                self._openers.release()
+        except BaseException:
+            self._slots.release()
+            raise
+
+    async def _queue_for(self, semaphore: asyncio.Semaphore) -> None:
+        try:
+            async with asyncio.timeout(self._answer_s):
+                await semaphore.acquire()
+        except TimeoutError:
+            raise NotSent(f"no connection became free within {self._answer_s:g}s") from None
+
+    async def _open(self) -> Connection:
         try:
             async with asyncio.timeout(self._connect_s):
-                await self._slots.acquire()
-                try:
-                    return self._take_idle() or await self._connect()
-                except BaseException:
-                    self._slots.release()
-                    raise
+                return await self._connect()
         except TimeoutError:
-            raise NotSent(f"no connection within {self._connect_s:g}s") from None
+            why = f"no connection within {self._connect_s:g}s"
         except ssl.SSLCertVerificationError as error:
-            raise NotSent(f"its certificate is not accepted: {error.verify_message}") from error
+            why = f"its certificate is not accepted: {error.verify_message}"
         except ConfigurationError as error:
-            raise NotSent(error.message) from error
-        except (OSError, UnicodeError, NoAnswer) as error:
-            route = "" if self._proxy is None else f"through the forward proxy {self._proxy.authority}: "
-            raise NotSent(route + (str(error) or type(error).__name__)) from error
+            why = error.message
+        except (OSError, UnicodeError, NotSent, NoAnswer) as error:
+            why = str(error) or type(error).__name__
+        route = "" if self._proxy is None else f"through the forward proxy {self._proxy.authority}: "
+        self._failure = NotSent(route + why)
+        raise NotSent(route + why)
 
     def _take_idle(self) -> Connection | None:
         """The most recently used connection, so that the surplus of a burst expires."""
@@ -142,9 +169,9 @@ class Pool:
         request = Request("CONNECT", target, [("Host", target), *_login(proxy)], b"")
         reply = await connection.exchange(request.method, request.encoded(), self._connect_s, 0)
         if reply.status >= 300:
-            raise NotSent(f"the forward proxy {proxy.authority} refuses the tunnel with HTTP {reply.status}")
+            raise NotSent(f"it refuses the tunnel with HTTP {reply.status}")
         if not connection.reusable or self._context is None:
-            raise NotSent(f"the forward proxy {proxy.authority} closed the tunnel")
+            raise NotSent("it closed the tunnel")
         transport = await asyncio.get_running_loop().start_tls(
             connection.transport, connection, self._context, server_hostname=server.host.rstrip(".")
         )

@@ -5,23 +5,21 @@ from __future__ import annotations
 import re
 
 _REMEDIES = {
+    r"rejects the client certificate": "set cert_file and key_file to a certificate that the API accepts",
+    r"certificate is not accepted": "check the host in url and the clock; for a private authority, set ca_file",
+    r"forward proxy": "check forward_proxy, its password, and that it allows this host",
     r"HTTP 40[13]": "check the credentials (authorization_env, headers_env) and their permissions at the provider",
     r"HTTP 407": "check the user and password in forward_proxy_env",
     r"HTTP (404|405|410|3\d\d)": "check url, and the effect's path and method",
     r"HTTP 429": "set rate below the provider's limit",
     r"HTTP 5\d\d": "ask the provider; the commands are retried with the same keys",
     r"no answer": "check the provider and the network, and raise answer_timeout if the API is merely slow",
-    r"rejects the client certificate": "set cert_file and key_file to a certificate that the API accepts",
-    r"certificate is not accepted": "check the host in url and the clock; for a private authority, set ca_file",
-    r"forward proxy": "check forward_proxy, its password, and that it allows this host",
     r"cannot be reached": "check url, DNS and the network; the commands wait and are sent once it is reachable",
 }
 
 
 def remedy_for(error: str) -> str:
-    """Empty if there is no general advice."""
+    """The first that matches; empty if there is no general advice."""
     # What follows a status is the API's own text, which must not choose the remedy.
     ours = re.sub(r"(HTTP \d+).*", r"\1", error, flags=re.DOTALL)
-    if "refuses the tunnel" in ours:
-        return _REMEDIES["forward proxy"]
     return next((remedy for pattern, remedy in _REMEDIES.items() if re.search(pattern, ours)), "")

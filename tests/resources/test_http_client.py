@@ -163,6 +163,20 @@ async def test_connections_are_limited_and_reused():
     assert (len(server.requests), len(server.writers)) == (100, 20)
 
 
+async def test_few_connections_are_opened_at_once_and_those_who_wait_share_a_failure(monkeypatch):
+    async def silent(_):
+        attempts.append(1)
+        await asyncio.Event().wait()
+
+    attempts = []
+    monkeypatch.setattr(http_pool.Pool, "_connect", silent)
+    async with client_of("http://127.0.0.1", connections=200, connect_ns=10**6) as send:
+        for rounds in (1, 2):
+            errors = await asyncio.gather(*(send() for _ in range(200)), return_exceptions=True)
+            assert {repr(each) for each in errors} == {"NotSent('no connection within 0.001s')"}
+            assert len(attempts) == rounds * http_pool.OPENING_MAX
+
+
 async def test_closing_ends_a_sent_request_as_no_answer_and_a_waiting_one_as_not_sent():
     arrived = asyncio.Event()
 
