@@ -66,6 +66,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.snapshots
 	$(PY) -m benchmarks.failover
 	$(PY) -m benchmarks.http
+	$(PY) -m benchmarks.effects
 	$(PY) -m benchmarks.leases
 	$(PY) -m benchmarks.sources
 	$(PY) -m benchmarks.growth

@@ -82,6 +82,12 @@ def test_http_is_measured_beside_the_gateway() -> None:
     assert "x etcd at 64 connections" in run("benchmarks.http", "--rounds", "1", "--requests", "256")
 
 
+@pytest.mark.servers
+def test_calls_to_an_api_are_measured_beside_a_bare_client() -> None:
+    text = run("benchmarks.effects", "--rounds", "1", "--seconds", "0.3", "--only", "tls,nats")
+    assert [line.split()[:3] for line in text.splitlines()[2:]] == [["tls", "256", "100"], ["nats", "16", "0"]]
+
+
 async def test_rounds_alternate_wait_for_quiet_and_discard_disturbed_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
     rounds = importlib.import_module("benchmarks.rounds")

@@ -1,0 +1,247 @@
+"""Commands whose effect is a call to an API, beside a bare client that makes the same calls, in one run.
+
+    python -m benchmarks.effects [--rounds 3] [--seconds 4] [--only http,tls] [--at-once 256]
+
+The API is a process that answers after a fixed delay. The bare client is aiohttp, or nats-py for NATS; it has as many
+calls in flight as the resource may have, and stores nothing. fencepost runs as three fresh processes with every write
+synced, and a command counts once its outcome is committed. Afterwards the target must have seen each of them once.
+
+http    the http kind
+tls     the same over HTTPS, for the bare client too
+proxy   the http kind through `fencepost proxy`; the bare client calls the API directly
+python  a keyed Python handler that calls the API with aiohttp
+nats    the nats kind, into a stream on disk
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import json
+import os
+import ssl
+import statistics
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import aiohttp
+import nats
+import uvloop
+from aiohttp import web
+
+from benchmarks.load import processor_s
+from benchmarks.rounds import alternate, machine
+from fencepost import Command
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.servers import Server, find_program
+from fencepost.runtime.authority import Authority, replace_files
+from fencepost.runtime.cluster_files import write_new
+
+Call = Callable[[str], Awaitable[Any]]
+PAYLOAD = {"account": "acct-0001", "cents": 12345}
+
+
+class Row(NamedTuple):
+    kind: str
+    at_once: int
+    delay_ms: int
+
+
+ROWS = (
+    *(Row("http", *shape) for shape in ((16, 0), (64, 20), (256, 100), (1000, 500))),
+    *(Row(kind, 256, 100) for kind in ("tls", "proxy", "python")),
+    Row("nats", 16, 0),
+)
+
+
+class Target(NamedTuple):
+    definition: str
+    """The keys of the resource's table."""
+    call: Call
+    """One call by the bare client."""
+    received: Callable[[], Awaitable[int]]
+    """How many different ids have arrived. Raises if the API has received one twice."""
+
+
+class Program(Server):
+    def __init__(self, folder: Path, name: str, command: Callable[[int], list[str]]) -> None:
+        self.name = name
+        super().__init__(folder)
+        self._command = command
+
+    def command(self) -> list[str]:
+        return self._command(self.port)
+
+
+def serve(port: int, delay_ms: int, certificates: str) -> None:
+    """The API's process."""
+    keys: Counter[str] = Counter()
+
+    async def charge(request: web.Request) -> web.Response:
+        with suppress(ConnectionError):
+            await request.read()
+        keys[request.headers["Idempotency-Key"]] += 1
+        await asyncio.sleep(delay_ms / 1000)
+        return web.Response(body=b'{"ok":true}', content_type="application/json")
+
+    async def count(_: web.Request) -> web.Response:
+        return web.json_response([len(keys), keys.total()])
+
+    context = None
+    if certificates:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(f"{certificates}/api.crt", f"{certificates}/api.key")
+    app = web.Application()
+    app.add_routes([web.post("/charges", charge), web.get("/count", count)])
+    options: dict[str, Any] = {"ssl_context": context, "backlog": 4096, "print": None, "access_log": None}
+    web.run_app(app, host="127.0.0.1", port=port, loop=uvloop.new_event_loop(), **options)
+
+
+async def post(session: aiohttp.ClientSession, url: str, key: str) -> Any:
+    async with session.post(f"{url}/charges", json=PAYLOAD, headers={"Idempotency-Key": key}) as response:
+        response.raise_for_status()
+        return await response.json()
+
+
+@cache
+def _handlers_session() -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+
+
+async def handler(context: Any, payload: Any) -> Any:
+    """Runs in the nodes."""
+    return await post(_handlers_session(), os.environ["BENCH_API"], context.operation_id)
+
+
+@asynccontextmanager
+async def api(folder: Path, row: Row) -> AsyncIterator[Target]:
+    tls = row.kind == "tls"
+    if tls:
+        write_new(folder, Authority.create(folder).files())
+        replace_files(Authority.open(folder).issue("api", ["peer"], ["127.0.0.1"]))
+    source = f"from benchmarks.effects import serve; serve({{}}, {row.delay_ms}, {str(folder) if tls else ''!r})"
+    async with AsyncExitStack() as stack:
+        server = Program(folder, "api", lambda port: [sys.executable, "-c", source.format(port)])
+        url = f"{'https' if tls else 'http'}://127.0.0.1:{(await stack.enter_async_context(server)).port}"
+        connector = aiohttp.TCPConnector(limit=0, ssl=tls and ssl.create_default_context(cafile=folder / "ca.crt"))
+        session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
+        definition = f'kind = "http"\neffects.charge.path = "/charges"\nurl = "{url}"\n'
+        if tls:
+            definition += f'ca_file = "{folder}/ca.crt"\n'
+        elif row.kind == "python":
+            definition = 'kind = "python"\nguarantee = "keyed"\neffects.charge.handler = "benchmarks.effects:handler"\n'
+        elif row.kind == "proxy":
+            file = folder / "proxy.toml"
+            proxy = Program(folder, "proxy", lambda _: [*node_command(), "proxy", "--config", str(file)])
+            keys = f'listen = "127.0.0.1:{proxy.port}"\nupstream = "{url}"\nupstream_keyed = true'
+            file.write_text(f'[proxy]\ncluster = "bench"\nfence = "fence.db"\n{keys}\n')
+            await stack.enter_async_context(proxy)
+            definition = definition.replace(url, f"http://127.0.0.1:{proxy.port}") + "proxied = true\n"
+
+        async def received() -> int:
+            async with session.get(f"{url}/count") as response:
+                different, total = await response.json()
+            if different != total:
+                raise RuntimeError(f"the API received {total} requests with only {different} keys")
+            return int(different)
+
+        os.environ["BENCH_API"] = url  # For the handler, since the nodes inherit it.
+        yield Target(definition, partial(post, session, url), received)
+
+
+@asynccontextmanager
+async def stream(folder: Path, _: Row) -> AsyncIterator[Target]:
+    command = [find_program("nats-server", package="nats-server"), "-js", "-sd", str(folder), "-a", "127.0.0.1"]
+    async with Program(folder, "nats", lambda port: [*command, "-p", str(port)]) as server:
+        url = f"nats://127.0.0.1:{server.port}"
+        async with await nats.connect(url) as client:
+            streams = client.jetstream()
+            await streams.add_stream(name="CHARGES", subjects=["charges"])
+
+            async def received() -> int:
+                return (await streams.stream_info("CHARGES")).state.messages
+
+            yield Target(
+                f'kind = "nats"\nurl = "{url}"\nstream = "CHARGES"\neffects.charge.subject = "charges"\n',
+                lambda key: streams.publish("charges", json.dumps(PAYLOAD).encode(), headers={"Nats-Msg-Id": key}),
+                received,
+            )
+
+
+async def drive(
+    call: Call, target: Target, callers: int, row: Row, seconds: float, processes: list[int]
+) -> tuple[float, float]:
+    """Calls a second after a warm-up, and the microseconds of CPU that ``processes`` spend on one."""
+    numbers, done, running = itertools.count(), 0, True
+
+    async def caller(start_s: float) -> None:
+        nonlocal done
+        await asyncio.sleep(start_s)  # Otherwise the calls would end in waves, and the rate depend on the window.
+        while running:
+            await call(f"c-{next(numbers):09}")
+            done += 1
+
+    async with asyncio.TaskGroup() as tasks:
+        for number in range(callers):
+            tasks.create_task(caller(row.delay_ms / 1000 * number / row.at_once))
+        await asyncio.sleep(seconds / 4 + 4 * row.delay_ms / 1000)
+        used_s, before, started = processor_s(processes), done, time.monotonic()
+        await asyncio.sleep(seconds)
+        calls, elapsed_s, running = done - before, time.monotonic() - started, False
+        used_s = processor_s(processes) - used_s
+    if (received := await target.received()) != done:
+        raise RuntimeError(f"{done} calls were acknowledged, and the target has {received}")
+    return calls / elapsed_s, used_s / max(calls, 1) * 1e6
+
+
+async def measure(row: Row, seconds: float, *, bare: bool) -> tuple[float, float]:
+    with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as name:
+        async with (stream if row.kind == "nats" else api)(Path(name), row) as target:
+            if bare:
+                return await drive(target.call, target, row.at_once, row, seconds, [])
+            definitions = f"[resources.api]\nconcurrency = {row.at_once}\n{target.definition}"
+            async with LocalCluster(Path(name) / "cluster", cluster_id="bench", definitions=definitions) as cluster:
+                cluster.environment["PYTHONPATH"] += f"{os.pathsep}{Path(__file__).parents[1]}"
+                cluster.start()
+                await cluster.ready()
+                async with cluster.client(timeout_s=120) as client:
+
+                    async def submit(key: str) -> None:
+                        answer = await client.submit(Command(key, "api", "charge", "", PAYLOAD))
+                        if answer.state != "succeeded":
+                            raise RuntimeError(f"{key} is {answer.state}: {answer.error}")
+
+                    # Twice as many submitters as calls keep the resource supplied while commands commit.
+                    nodes = [each.pid for each in cluster.processes.values()]
+                    return await drive(submit, target, 2 * row.at_once, row, seconds, nodes)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=4)
+    parser.add_argument("--only", help="kinds, separated by commas")
+    parser.add_argument("--at-once", type=int, help="only the rows with this many calls at once")
+    arguments = parser.parse_args()
+    print(machine())
+    print("kind    at once  delay ms   bare/s  fencepost/s  ratio  CPU of the nodes, us a command")
+    for row in ROWS:
+        if row.kind not in (arguments.only or row.kind).split(",") or arguments.at_once not in (None, row.at_once):
+            continue
+        contenders = {bare: partial(measure, row, arguments.seconds, bare=bare) for bare in (True, False)}
+        results = uvloop.run(alternate(contenders, arguments.rounds))
+        (bare, _), (ours, used_us) = (map(statistics.median, zip(*each, strict=True)) for each in results.values())
+        figures = f"{bare:>8,.0f} {ours:>12,.0f} {ours / bare:>6.2f} {used_us:>6,.0f}"
+        print(f"{row.kind:<7} {row.at_once:>7} {row.delay_ms:>9} {figures}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
