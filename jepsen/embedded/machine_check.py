@@ -146,30 +146,34 @@ def _compare(expected: _Trace, found: _Trace, what: str) -> None:
 
 
 def _check_snapshots(script: _Script, expected: _Trace) -> None:
-    points, end = script.points, len(script.encoded)
-    for before, point in zip([end, *points], points, strict=False):
-        source = _Run(script, point)
-        try:
-            at_once, captured = list(source.adapter.snapshot()), source.adapter.snapshot()
-            source.advance(end)  # A node consumes the chunks on another thread, while it applies more commands.
-            late = list(captured)
-        except Exception as error:
-            raise StateMachineFaulty(f"the snapshot after {point} commands raised {error!r}") from error
-        for what, chunks, target in (
-            ("the snapshot does not restore the state", at_once, _Run(script)),
-            ("restore does not replace the earlier state", at_once, _Run(script, before)),
-            ("the snapshot refers to state that changes later", late, _Run(script)),
-        ):
-            try:
-                target.adapter.restore(chunks)
-            except Exception as error:
-                raise StateMachineFaulty(f"{what}: restoring it after {point} commands raised {error!r}") from error
-            target.position = point
-            state = {path: value for path, value in expected[point].items() if not path.startswith("result")}
-            _compare({point: state}, {point: target.state()}, f"{what}: once restored")
-            later = {n: target.step() | (target.state() if n == end else {}) for n in range(point + 1, end + 1)}
-            results = {n: _results_only(expected[n]) if n < end else expected[n] for n in later}
-            _compare(results, later, f"{what}: restored from command {point}")
+    """The simplest case comes first, so that the error names the most basic fault."""
+    points = script.points
+    for point in points:
+        _check_restore(script, expected, point, "the snapshot does not restore the state")
+    for other, point in zip([points[-1], *points], points, strict=False):
+        _check_restore(script, expected, point, "restore does not replace the earlier state", target_at=other)
+    for point in points:
+        _check_restore(script, expected, point, "the snapshot refers to state that changes later", late=True)
+
+
+def _check_restore(
+    script: _Script, expected: _Trace, point: int, fault: str, *, target_at: int = 0, late: bool = False
+) -> None:
+    """Take a snapshot at ``point``, restore it into a machine that has applied ``target_at`` commands, and go on."""
+    source, target, end = _Run(script, point), _Run(script, target_at), len(script.encoded)
+    try:
+        chunks = source.adapter.snapshot()
+        if late:  # A node consumes the chunks on another thread, while it applies more commands.
+            source.advance(end)
+        target.adapter.restore(list(chunks))
+    except Exception as error:
+        raise StateMachineFaulty(f"{fault}: after {point} commands, saving or restoring raised {error!r}") from error
+    target.position = point
+    state = {path: value for path, value in expected[point].items() if not path.startswith("result")}
+    _compare({point: state}, {point: target.state()}, f"{fault}: once restored")
+    later = {n: target.step() | (target.state() if n == end else {}) for n in range(point + 1, end + 1)}
+    results = {n: _results_only(expected[n]) if n < end else expected[n] for n in later}
+    _compare(results, later, f"{fault}: restored from command {point}")
 
 
 def _results_only(values: Flat) -> Flat:

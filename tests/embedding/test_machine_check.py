@@ -98,7 +98,7 @@ def test_correct_machine_passes_in_other_processes():
             "not deterministic: in a process with another hash seed and date, after 1 commands result",
             marks=pytest.mark.endure,
         ),
-        (ForgetsAField, r"state\.changes is \d+ instead of"),
+        (ForgetsAField, r"the snapshot does not restore the state: .* state\.changes is 0 instead of 1"),
         (Merges, r"restore does not replace the earlier state: .* state\.names is"),
         (SnapshotsLazily, "the snapshot refers to state that changes later"),
         (Raises, "command 3 raised ZeroDivisionError"),
