@@ -63,6 +63,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.storage $(STORAGE_ARGS)
 	$(PY) -m benchmarks.compare $(ARGS)
 	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
+	$(PY) -m benchmarks.embedded
 	$(PY) -m benchmarks.snapshots
 	$(PY) -m benchmarks.failover
 	$(PY) -m benchmarks.http

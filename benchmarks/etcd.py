@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import struct
 import subprocess
@@ -18,6 +19,7 @@ from fencepost.jepsen.cluster.servers import Server
 
 KEY_BYTES = 16
 PUT_PATH = "/etcdserverpb.KV/Put"
+RANGE_PATH = "/etcdserverpb.KV/Range"
 START_TIMEOUT_S = 30.0
 NEEDED = {"etcd": "apt-get install etcd-server", "h2load": "apt-get install nghttp2-client"}
 
@@ -36,16 +38,20 @@ def missing() -> list[str]:
 
 
 def put_request(value_bytes: int) -> bytes:
-    """One framed gRPC message: ``PutRequest{key, value}`` behind a flag byte and a length."""
+    """``PutRequest{key, value}``."""
+    return _framed(_field(1, b"k" * KEY_BYTES) + _field(2, b"v" * value_bytes))
 
-    def field(number: int, data: bytes) -> bytes:
-        length, encoded = len(data), b""
-        while length > 127:
-            encoded += bytes([length & 127 | 128])
-            length >>= 7
-        return bytes([number << 3 | 2]) + encoded + bytes([length]) + data
 
-    message = field(1, b"k" * KEY_BYTES) + field(2, b"v" * value_bytes)
+def _field(number: int, data: bytes) -> bytes:
+    length, encoded = len(data), b""
+    while length > 127:
+        encoded += bytes([length & 127 | 128])
+        length >>= 7
+    return bytes([number << 3 | 2]) + encoded + bytes([length]) + data
+
+
+def _framed(message: bytes) -> bytes:
+    """One gRPC message, after a flag byte and its length."""
     return b"\0" + struct.pack(">I", len(message)) + message
 
 
@@ -58,17 +64,31 @@ class Etcd:
         self.leader = _find_leader(list(members))
         self._body = body
 
-    def put(self, submitters: int, requests: int, *, connections: int = 1) -> Figures:
-        """``requests`` puts with ``submitters`` outstanding, over ``connections`` connections to the leader."""
+    def put(self, submitters: int, requests: int, *, connections: int = 1, member: str = "") -> Figures:
+        """``requests`` puts with ``submitters`` outstanding, over ``connections`` to ``member`` or the leader."""
+        return self._drive(f"{member or self.leader}{PUT_PATH}", self._body, submitters, requests, connections)
+
+    def get(self, submitters: int, requests: int, *, connections: int = 1, member: str = "") -> Figures:
+        """The same for linearizable reads of the key that :meth:`put` wrote."""
+        body = self._directory / "range.bin"
+        body.write_bytes(_framed(_field(1, b"k" * KEY_BYTES)))
+        url = f"{member or self.leader}{RANGE_PATH}"
+        # A gRPC error also has the HTTP status 200, but it does not carry the value.
+        return self._drive(url, body, submitters, requests, connections, reply_bytes=self._body.stat().st_size)
+
+    def _drive(
+        self, url: str, body: Path, submitters: int, requests: int, connections: int, reply_bytes: int = 0
+    ) -> Figures:
         log = self._directory / "h2load.log"
         log.unlink(missing_ok=True)
         command = [
             "h2load", "-n", str(requests), "-c", str(connections), "-m", str(max(submitters // connections, 1)),
-            "-d", str(self._body), "-H", "content-type: application/grpc", "-H", "te: trailers",
-            "--log-file", str(log), f"http://{self.leader}{PUT_PATH}",
+            "-d", str(body), "-H", "content-type: application/grpc", "-H", "te: trailers",
+            "--log-file", str(log), f"http://{url}",
         ]  # fmt: skip
         output = subprocess.run(command, check=True, capture_output=True, text=True, timeout=120).stdout
-        if f"{requests} succeeded" not in output:
+        received = int(re.findall(r"\((\d+)\) data", output)[0])
+        if f"{requests} succeeded" not in output or received < requests * reply_bytes:
             raise RuntimeError(f"h2load did not succeed in every request:\n{output}")
         finished = next(line for line in output.splitlines() if line.startswith("finished in"))
         rate = float(finished.split(",")[1].split()[0])

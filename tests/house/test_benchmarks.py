@@ -128,3 +128,12 @@ def test_the_log_is_measured_beside_the_bare_disk(tmp_path: Path) -> None:
     assert found["recovery"]["entries"] == 20_000
     assert found["recovery"]["entries_per_s"] > 0
     assert "x raw" in text
+
+
+def test_embedded_nodes_are_measured_beside_their_peers(tmp_path: Path) -> None:
+    report = tmp_path / "report.json"
+    run("benchmarks.embedded", "--rounds", "1", "--seconds", "0.2", "--callers", "8", "--json", str(report))
+    rows = json.loads(report.read_text())["rows"]
+    writers, readers = ["fencepost", "pysyncobj", "etcd"], ["fencepost", "etcd"]
+    assert [list(row["rates"]) for row in rows] == [writers, writers, readers, readers]
+    assert all(rate > 0 for row in rows for rate in row["rates"].values())
