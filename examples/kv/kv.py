@@ -12,7 +12,7 @@ import asyncio
 import json
 import sys
 import uuid
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 import msgspec
@@ -59,7 +59,7 @@ async def answer(node: Node[Set | Swap, bool], store: Store, request_id: str, wo
     return (await node.propose(command, id=request_id)).result
 
 
-async def serve(name: str) -> object:
+async def serve(name: str, follow: Callable[..., Awaitable[None]] | None = None) -> object:
     store, others = Store(), {peer: address for peer, address in PEERS.items() if peer != name}
     settings = NodeSettings(
         cluster_id="kv", node_id=name, data_dir=name, peer=PEERS[name], client=CLIENTS[name], peers=others
@@ -74,7 +74,7 @@ async def serve(name: str) -> object:
         writer.close()
 
     async with Node(settings, store) as node, await asyncio.start_server(serve_one, *STORES[name].split(":")):
-        await node.stopped()
+        await (follow(node, store) if follow else node.stopped())  # See read_model.py.
     return "stopped"
 
 
