@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
 import tempfile
 import tomllib
 import weakref
@@ -94,7 +95,10 @@ class Cluster(Generic[M]):
         self._http, self._config, self._settings = http, config, {**_TIMING, **settings}
         self._held = contextlib.ExitStack()
         weakref.finalize(self, self._held.close)
-        self.folder = Path(self._held.enter_context(tempfile.TemporaryDirectory()) if folder is None else folder)
+        if folder is None:
+            folder = tempfile.mkdtemp(prefix="fencepost-test-")
+            self._held.callback(shutil.rmtree, folder, ignore_errors=True)
+        self.folder = Path(folder)
         """Holds a data directory for each node, named after it."""
         self._simulator = running_simulator()
         if self._simulator is not None and (http or config is not None or "tls" in settings):

@@ -5,8 +5,8 @@ from __future__ import annotations
 CONFIGURATION = """\
 Each node has a TOML file. `fencepost cluster init` writes it and `fencepost node check-config` validates it.
 Durations and sizes include their unit (`"150ms"`, `"64MiB"`), paths are relative to the file, and unknown keys are
-errors. Outside `[peers]` and `[resources]`, `--set section.key=value` overrides the environment
-(`FENCEPOST_SECTION_KEY`), which overrides the file.
+errors. A duration above 100 years counts as 100 years. Outside `[peers]` and `[resources]`, `--set section.key=value`
+overrides the environment (`FENCEPOST_SECTION_KEY`), which overrides the file.
 """
 
 PEERS = """\
