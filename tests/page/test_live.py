@@ -211,7 +211,8 @@ import asyncio
 from fencepost.cli.demo import stage, viewer
 viewer.Viewer.pause = lambda self: asyncio.to_thread(input)
 healthy = stage.Stage._healthy
-stage.Stage._healthy = lambda self: sorted(healthy(self), key=lambda n: not self._seen.get(n, {}).get("confirmed"))
+leads = lambda self, node: node in self._seen and self._seen[node].confirmed
+stage.Stage._healthy = lambda self: sorted(healthy(self), key=lambda node: not leads(self, node))
 """
     pipes = dict.fromkeys(("stdin", "stdout"), asyncio.subprocess.PIPE)
     command = (*node_command(prelude), "demo", "--open", "--keep", tmp_path)
