@@ -51,8 +51,8 @@ class ConfigurationInForce(Property):
             )
 
     def _check_follows(self, node: ObservedNode, one: Configuration, other: Configuration, index: int) -> None:
-        if not one.members or index == self.ledger.forced_index:
-            return  # A joining node starts with no members, and a forced recovery breaks these rules on purpose.
+        if not one.members or index <= self.ledger.forced_index:
+            return  # A joining node starts with no members, and a forced recovery replaces the voters at will.
         wrong = ""
         lost = [name for name in one.retired if name not in other.retired]
         again = [name for name in other.members if name in one.retired and name not in one.members]

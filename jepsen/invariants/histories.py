@@ -155,8 +155,8 @@ def of_log(
     history = History([], {})
     names: dict[bytes, None] = {}
     for job in jobs:
-        if job.kind not in (Kind.SUBMIT, Kind.PROPOSE) or job.data in names:
-            continue
+        if job.kind not in (Kind.SUBMIT, Kind.PROPOSE) or job.data in names or job.once:
+            continue  # ``once`` marks a repeat, whose original may have been sent to an earlier incarnation.
         names[job.data] = None
         index: int | None = None
         if job.kind is Kind.PROPOSE:

@@ -21,7 +21,7 @@ from .faults.operators import ask_about_commands
 from .hard_states.past import begin
 from .liveness import Liveness
 from .plan import Fault, Plan
-from .schedule import DISASTERS
+from .schedule import DISASTERS, EXTRAS
 from .shrink import Failure
 from .stage import Stage
 from .surroundings import world_of
@@ -141,6 +141,9 @@ class Life:
     def _do(self, stage: Stage, kind: str, parameters: dict[str, int | float | str]) -> None:
         """Inject one fault."""
         if stage.over:
+            return
+        if kind in EXTRAS and not ((leader := stage.world.leader()) and leader.active):
+            stage.later(SECOND // 2, self._do, stage, kind, parameters)
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))
         if KINDS[kind].inject(stage, parameters):

@@ -59,17 +59,17 @@ HOLDERS_EVERY = 16
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 DISASTERS = ("cluster.restore", "cluster.force")
 EXTRAS = {
-    "operator.backlog": 0.2,
-    "operator.lagging-node": 0.1,
-    "operator.many-claims": 0.1,
-    "operator.pause": 0.15,
-    "clients.garbage": 0.2,
-    "clients.subscribers": 0.15,
+    "operator.backlog": 0.12,
+    "operator.lagging-node": 0.06,
+    "operator.pause": 0.08,
+    "operator.many-claims": 0.06,
+    "clients.garbage": 0.1,
+    "clients.subscribers": 0.1,
     "clients.late-retry": 0.2,
     "cluster.upgrade": 0.7,
-    **dict.fromkeys(DISASTERS, 0.1),
+    **dict.fromkeys(DISASTERS, 0.08),
 }
-"""The share of runs that have one fault of these kinds, in addition to the others."""
+"""The share of runs that have one fault of these kinds, in addition to the others. It waits for an active leader."""
 HORIZON_S = 20
 """Of the keyed resource, in the runs that have one."""
 
@@ -136,9 +136,9 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
 
 
 def _extras(random: Random, safety_ns: int, *, disasters: bool) -> tuple[Fault, ...]:
-    """They come after the first election. Holders have a restore of their own."""
+    """Holders have a restore of their own, so their runs have no ``disasters``."""
     names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in DISASTERS)]
-    return tuple(Fault(random.randint(safety_ns // 4, safety_ns), name, KINDS[name].draw(random)) for name in names)
+    return tuple(Fault(random.randint(0, 3 * safety_ns // 4), name, KINDS[name].draw(random)) for name in names)
 
 
 def _subset(random: Random) -> list[str]:

@@ -73,6 +73,7 @@ class Stage:
         self._weathers: dict[object, dict[str, Any]] = {}
         self._held: dict[str, None] = {}
         """Nodes that a fault keeps down."""
+        self._ids: Counter[str] = previous._ids if previous else Counter()
         self._refusals: Counter[str] = Counter()
         self._supervising = False
         self._destroyed: set[str] = set()
@@ -178,7 +179,9 @@ class Stage:
             )
 
     def new_id(self) -> str:
-        return f"other-{len(self.others)}"
+        name = f"other-{len(self.others)}"
+        self._ids[name] += 1
+        return name if self._ids[name] == 1 else f"{name}.{self._ids[name]}"
 
     def other_client(self) -> Client:
         client = Client(self.world, f"other{len(self.others)}")
