@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..plan import Parameters
 from ..schedule import Focus
 from . import answers, scopes
 
@@ -15,7 +16,7 @@ _POWER_CUTS = Focus("disk.power-cut", {"segment_kib": 4, "snapshot_entries": 8})
 _FAILING_LANES = Focus("clients.burst", {"failing": 0.3})
 _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout_ms": 1500, "stall_bound_ms": 1000}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
-_RATED = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
+_RATED: Parameters = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
 
 RARE = {
     **{mutant.name: focus for mutant, focus in (scopes.FOCUSED | answers.FOCUSED).items()},
