@@ -48,7 +48,7 @@ class Intake:
         for number, (row, submission) in enumerate(batch):
             if blocked and (row.resource, row.lane) in blocked:
                 continue
-            if self._service.is_archived(row.operation_id):
+            if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
                 await asyncio.sleep(0)  # At most one disk read for each iteration of the node's loop.
             # Refusals are predicted: once the log refuses a command, the rest of its lane has been committed.
             error = submission if isinstance(submission, FencepostError) else None

@@ -301,3 +301,25 @@ def test_who_reads_beside_a_writer_that_recycles_reads_the_log() -> None:
     assert len(found) > 10
     assert set(found) == {14}
     log.close()
+
+
+@pytest.mark.parametrize("through", [12, 15])
+def test_erased_entries_leave_no_trace_in_recycled_files(through: int) -> None:
+    disk = SimDisk()
+    log = write_into_a_recycled_segment(disk)
+    write_each(log, 15, 15)
+
+    def on_disk() -> list[int]:
+        data = b"".join(map(disk.read, disk.files()))
+        return [entry.index for entry in entries(1, 16, size=900) if entry.data in data]
+
+    assert on_disk()[0] <= 12
+    compact_to = 12
+    for _ in range(3):
+        compact_to = max(compact_to, log.store.erase_through(through).compact_to)
+        log.wait(log.write(compact_to=compact_to, commit_index=15))
+    assert log.store.erase_through(through).done
+    write_each(log, 16, 16)
+    assert on_disk()[0] > through
+    assert recover(disk.after_power_loss()).entries[-1:] == entries(16, 16, size=900)
+    log.close()
