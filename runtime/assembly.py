@@ -295,6 +295,7 @@ class AssembledNode:
             readiness=self.readiness,
             sources=lambda: self.sources.status(),
             waiting_reason=effects.waiting_reason,
+            explanation=effects.explanation,
             leader_address=address,
             addresses=self._addresses,
             tls=self.tls_status,

@@ -44,7 +44,7 @@ _SHOW_COLUMNS = (
     *_TIMES,
     "result",
     "error",
-    "waits for=waiting_reason",
+    Column("waiting", lambda row: row.explanation or row.waiting_reason or None),
     "payload",
 )
 _ATTEMPT = Column("attempt", lambda row: row.attempt or None)

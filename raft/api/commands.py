@@ -59,6 +59,8 @@ class CommandDetail(CommandSummary, kw_only=True):
     cancel_asked_ns: Int64 | None = None
     may_have_been_applied: bool
     waiting_reason: str
+    explanation: str = ""
+    """Why it is unfinished and when it is tried next. `waiting_reason` has only reasons outside the queue."""
     history: list[Transition]
     read: Read | UnsetType = UNSET
 

@@ -20,6 +20,7 @@ from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import Operation, OperationState
 from ..ports import Clock, Fence, Randomness, Resource
+from ..values import suggested
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
@@ -242,17 +243,32 @@ class EffectsCoordinator:
         return body
 
     def waiting_reason(self, operation: Operation) -> str:
-        """Why an unfinished command has not finished, and when it is tried next."""
+        """Why its definition, its time or its resource keeps a command waiting; empty if none of them does."""
         resource = self._resources.get(operation.resource)
         if resource is None:
             return f"this node has no resource {operation.resource!r}"
         if operation.effect not in resource.effects:
             return f"this node's resource {operation.resource!r} has no effect {operation.effect!r}"
-        if self._tenure is None:
-            paused = operation.resource in self._context.pauses()
-            return f"resource {operation.resource!r} is paused" if paused else "only the leader knows what it waits for"
-        session, now_ns = self._tenure.session(operation.resource), self._node_loop.cluster_time_ns()
-        return own_reason(operation, now_ns) or (session.waiting_reason(operation, now_ns) if session else "")
+        name = operation.resource
+        if name in self._context.pauses():
+            return f"resource {name!r} is paused, until  {suggested('resource resume', name)}"
+        if self._tenure is None or (session := self._tenure.session(name)) is None:
+            return ""
+        if operation.not_before_ns > self._node_loop.cluster_time_ns():
+            return "its not-before time has not been reached"
+        if session.state is not ActivationState.ACTIVE:
+            return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
+        return ""
+
+    def explanation(self, operation: Operation) -> str:
+        """Why an unfinished command has not finished, and when it is tried next. Never empty."""
+        session = self._tenure.session(operation.resource) if self._tenure else None
+        now_ns = self._node_loop.cluster_time_ns() if session else self._machine.cluster_time_ns
+        return (
+            own_reason(operation, now_ns)
+            or self.waiting_reason(operation)
+            or (session.queued_reason(operation, now_ns) if session else "only the leader knows what it waits for")
+        )
 
     def has_resource(self, name: str) -> bool:
         return name in self._resources

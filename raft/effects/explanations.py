@@ -21,13 +21,11 @@ def in_words(duration_ns: int) -> str:
 
 
 def own_reason(operation: Operation, now_ns: int) -> str:
-    """Why a command waits regardless of its resource and lane; empty if it is due."""
+    """Why a command is not in its resource's queue; empty if it is."""
     if operation.state is OperationState.IN_DOUBT:
         return "it is in doubt, and is not tried again until it is resolved"
     if operation.state is OperationState.DISPATCHED:
         return f"attempt {operation.attempt} is running"
-    if operation.not_before_ns > now_ns:
-        return "its not-before time has not been reached"
     if 0 < operation.deadline_ns <= now_ns:
         return "its deadline has passed, so it is not tried again"
     return ""

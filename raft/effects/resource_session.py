@@ -13,7 +13,6 @@ from ..logs import get_logger
 from ..outbox.codec import Activation
 from ..outbox.operation import Operation
 from ..ports import Fence
-from ..values import suggested
 from .activation import ActivationState
 from .authority import Authority
 from .batch import checked_fence, text_of
@@ -148,14 +147,10 @@ class ResourceSession:
                 health.next_try_ns = max(throttle.ready_at_ns(), now_ns)
         return health
 
-    def waiting_reason(self, operation: Operation, now_ns: int) -> str:
-        """Why a command that is due by its own times is not running, and when it is tried next."""
+    def queued_reason(self, operation: Operation, now_ns: int) -> str:
+        """Why a command of this active resource is not running, and when it is tried next."""
         name, throttle = f"resource {self.name!r}", self.dispatcher.throttle
         until = in_words(throttle.ready_at_ns() - now_ns)
-        if self.dispatcher.paused:
-            return f"{name} is paused, until  {suggested('resource resume', self.name)}"
-        if self.state is not ActivationState.ACTIVE:
-            return f"{name} is {self.state.value}: {self.last_error}".rstrip(": ")
         if ahead := self.dispatcher.queue.behind(operation):
             return f"it is behind {ahead} in lane {operation.lane!r}"
         if operation.next_try_ns > max(now_ns, throttle.ready_at_ns()):

@@ -41,7 +41,7 @@ class Provider(World):
         return self.reply(self.leader(), "status")["resources"]["ledger"]["health"]
 
     def why(self, name):
-        return self.reply(self.leader(), "command.get", id=name)["waiting_reason"]
+        return self.reply(self.leader(), "command.get", id=name)["explanation"]
 
 
 def test_a_failing_resource_gets_single_probes_and_recovers():

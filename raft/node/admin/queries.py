@@ -56,6 +56,7 @@ class NodeQueries:
     readiness: Callable[[dict[str, Any]], dict[str, api.Check]]
     """Takes the result of ``resources``."""
     waiting_reason: Callable[[Operation], str]
+    explanation: Callable[[Operation], str]
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
@@ -208,6 +209,7 @@ class NodeQueries:
             cancel_asked_ns=operation.cancel_ns or None,
             may_have_been_applied=self._may_have_been_applied(operation),
             waiting_reason="" if operation.state in TERMINAL else self.waiting_reason(operation),
+            explanation="" if operation.state in TERMINAL else self.explanation(operation),
             history=[
                 Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note)
                 for row in operation.history
