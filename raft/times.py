@@ -14,15 +14,18 @@ Duration = float | timedelta
 FOREVER_NS = 36_500 * 86_400 * SECOND
 """Longer durations are shortened to these hundred years, so that a time plus a duration always fits 64 bits."""
 
+_FOREVER_S = FOREVER_NS / SECOND
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 
 def seconds(duration: Duration) -> float:
     """Raises :class:`ConfigurationError` for anything but a number or a ``timedelta``."""
+    if type(duration) is float and 0 <= duration <= _FOREVER_S:  # Every request's timeout passes through here.
+        return duration
     try:
         value = duration.total_seconds() if isinstance(duration, timedelta) else duration
-        limited = min(max(value, -FOREVER_NS / SECOND), FOREVER_NS / SECOND)
+        limited = min(max(value, -_FOREVER_S), _FOREVER_S)
     except TypeError:
         limited = math.nan
     if math.isnan(limited):

@@ -66,8 +66,8 @@ class Life:
 
     def check(self) -> None:
         """Raise if the node has failed or was closed."""
-        self.raise_if_failed()
-        if self._closed or self.composed.loop.stopped:
+        if self._closed or self.composed.loop.stopped:  # A failure always stops the loop.
+            self.raise_if_failed()
             raise TransportError("the node was closed", next_step="create a new Node with the same data_dir")
 
 

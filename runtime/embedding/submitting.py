@@ -162,7 +162,7 @@ class Submissions:
         return answer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class _Tries:
     here: Callable[[], asyncio.Future[Answer]]
     elsewhere: Callable[[float], Awaitable[Answer]]

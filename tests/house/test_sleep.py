@@ -18,7 +18,7 @@ ALLOWED: dict[str, str] = {
     "tests/node/gated_resource.py::_travel": "the resource of the test is as slow as the test says; nobody waits by it",
     "tests/servers/http_api_program.py::act": "polls for the file with which a test releases a held request",
     "tests/embedding/test_backup.py::snapshot": "a state machine that blocks its node is what is tested",
-    "tests/embedding/test_members.py::main": "on virtual time",
+    "tests/embedding/test_members.py::main": "on virtual time, until a leader gives up on a removed node",
     "tests/effects/test_isolation.py::slowly": "the same, for some commands, on virtual time",
 }
 """`file::function` and the reason. A sleep that *is* the thing under test belongs here as well."""
