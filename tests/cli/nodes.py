@@ -211,9 +211,11 @@ class Cluster:
     def add(self, state: str, *ids: str, payload: Any = None) -> None:
         """Submit commands and wait until they are in ``state``. The lane of each is the first letter of its id."""
         not_before_ns = 50_000 * _DAY_NS if state == "committed" else 0
+        # Many failures in a row would make the resource back off, so most dead letters are made by a past deadline.
+        deadline_ns = 1 if state == "dead" and payload is None else 0
         self.held.update(ids if state == "dispatched" else ())
         for each in ids:
-            command = Command(each, *_RECIPES[state], each[0], payload or {}, not_before_ns)
+            command = Command(each, *_RECIPES[state], each[0], payload or {}, not_before_ns, deadline_ns)
             self.client.submit(command, wait=Wait.COMMITTED)
         for each in ids:
             self.wait_for(each, state)
@@ -239,6 +241,8 @@ class Tap:
         """Nodes that answer no call."""
         self.refused: dict[str, FencepostError] = {}
         """By method, an error that a node would give only after a long wait."""
+        self.node_timeouts_s: dict[str, float] = {}
+        """By method, how long the node waits, so that it gives up long before the client does."""
         self.ignored: set[str] = set()
         """Parameters that the nodes do not see, as if they were of an older version."""
         self.rewrite: dict[str, Callable[[Any], Any]] = {}
@@ -273,6 +277,7 @@ class _Tapped:
             connection.reply_error(request_id, tap.refused[method])
         elif self._node not in tap.frozen:
             seen = {key: value for key, value in parameters.items() if key not in tap.ignored}
+            seen |= {"timeout_s": tap.node_timeouts_s[method]} if method in tap.node_timeouts_s else {}
             edit = tap.rewrite.get(method)
             self._handler.call(_Edited(connection, edit) if edit else connection, request_id, method, seen)
 

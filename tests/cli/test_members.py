@@ -116,14 +116,16 @@ def test_add_makes_a_learner_first_and_then_a_voter(own: Cluster) -> None:
 
 
 def test_a_node_that_does_not_start_stays_a_learner_and_that_is_said_s28(own: Cluster) -> None:
-    result = run(*at(own, "member", "add", "n4", own.peers["n4"], "--timeout", "600ms", "-o", "json"))
+    own.tap.node_timeouts_s["member.promote"] = 0.05
+    result = run(*at(own, "member", "add", "n4", own.peers["n4"], "-o", "json"))
     error = error_of(result)
     assert (result.exit_code, error["code"], error["committed"]) == (4, "NOT_CAUGHT_UP", "yes")
     assert error["message"].startswith("n4 is a learner and not yet a voter: n4 ")
     assert error["next"].endswith("fencepost member promote n4")
     assert configuration(own)["learners"] == ["n4"]
-    error = error_of(run(*at(own, "member", "promote", "n4", "--timeout", "600ms", "-o", "json")))
+    error = error_of(run(*at(own, "member", "promote", "n4", "-o", "json")))
     assert (error["code"], error["outcome"], error["committed"]) == ("NOT_CAUGHT_UP", "retry", "no")
+    own.tap.node_timeouts_s.clear()
     own.start("n4")
     code, body = run_json(*at(own, "member", "promote", "n4"))
     assert (code, body["action"], body["part"], body["configuration"]["voters"][-1]) == (0, "promote", "voter", "n4")

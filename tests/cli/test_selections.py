@@ -73,7 +73,7 @@ def unsettled(tmp_path_factory):
         (("discard", "b1", "--dry-run"), 6, []),
         (("discard", "--lane", "z"), 0, []),
         (("discard", "-n", "1", "--after-index", "{a1}", "--yes"), 6, ["a2"]),
-        (("discard", "--search", "3", "--error", "DECLINED", "--since", "1h", "--yes"), 6, ["a3"]),
+        (("discard", "--search", "3", "--error", "DEADLINE", "--since", "1h", "--yes"), 6, ["a3"]),
         (("discard", "--error", "", "--yes"), 2, []),
         (("discard", "--since", "", "--yes"), 2, []),
         (("discard", "-Xy", "--note", "x"), 6, ["-Xy"]),
