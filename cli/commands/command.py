@@ -126,7 +126,7 @@ def show(session: Session, operation_id: str, history: bool) -> None:
         render.show("CommandHistory", {"items": found.history}, _HISTORY_COLUMNS, rows="items")
         return
     body = {key: value for key, value in to_wire(found).items() if history or key != "history"}
-    render.show("Command", body, _SHOW_COLUMNS)
+    render.show("Command", body if render.machine else found, _SHOW_COLUMNS)
     if history and render.format == "table":
         render.line("")
         render.show("CommandHistory", {"items": found.history}, _HISTORY_COLUMNS, rows="items")

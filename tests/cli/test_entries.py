@@ -27,6 +27,7 @@ from fencepost.raft.outbox.codec import (
     Retention,
     StageSeconds,
     Tick,
+    Uncertain,
     encode,
 )
 from fencepost.raft.outbox.transitions import Finding, Verdict
@@ -43,6 +44,7 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Resolve("a", int(Finding.DONE), 0, None, b'{"rows":1}', "seen"), "resolve a as done: seen"),
     (Discard("a", "refunded"), "discard a: refunded"),
     (Expiry("ledger", TOKEN, [4, 5]), "deadline of ledger: 4, 5"),
+    (Uncertain("mail", TOKEN, [4, 5], True), "possibly executed at mail: 4, 5"),
     (Tick(), "tick: advances cluster time"),
     (Retention(3_600_000_000_000, 1000), "retention: 1h or 1,000 finished commands"),
     (Retention(), "retention: unlimited"),
