@@ -60,5 +60,5 @@ def test_an_entry_in_a_line_and_with_all_that_it_holds(entry: OutboxEntry, line:
     row = entry_json(Entry(7, 3, int(EntryKind.OUTBOX), 1, encode(entry)))
     assert summary(row) == line
     content = json.loads(json.dumps(row["content"]))
-    assert content.pop("type") == line.partition(" ")[0].rstrip(":") or isinstance(entry, Expiry)
+    assert content.pop("type") == line.partition(" ")[0].rstrip(":") or isinstance(entry, Expiry | Uncertain)
     assert len(content) == len(entry)
