@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum, StrEnum
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeGuard, runtime_checkable
 
 from .core.command_state import CommandState
 from .core.errors import FencepostError, StorageError
@@ -348,9 +348,8 @@ class Resource(Protocol):
     for an outage. Other exceptions count against the command that causes them.
 
     Four members are optional. ``remedy(error)``: what an operator can do about an outcome's error, or "".
-    ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async
-    revoke(token)``: cancels the work of a deposed leader. ``no_modes``: two strings, why it is not a
-    :class:`ModalResource` and what to do instead.
+    ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
+    deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.
 
     Two flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
     records and then recognises old operations only by log position. A redriven command gets a new position, so its
@@ -390,6 +389,10 @@ class Resource(Protocol):
     async def close(self) -> None:
         """Release connections and threads. Called when the node stops, even if ``open`` never was."""
 
+    if not TYPE_CHECKING:  # Subclasses have always inherited these two, but a type checker must not demand them.
+        dedupes_by_place = property(lambda self: False, doc="The older name of ``dedupes_by_position``.")
+        refusal_tells = property(lambda self: False, doc="The older name of ``refusal_is_definite``.")
+
 
 def dedupes_by_position(resource: Resource) -> bool:
     return getattr(resource, "dedupes_by_position", getattr(resource, "dedupes_by_place", False))
@@ -426,6 +429,15 @@ class PrunableResource(Resource, Protocol):
 
         Raises what ``execute`` raises.
         """
+
+
+def is_queryable(resource: Resource) -> TypeGuard[QueryableResource]:
+    """Unlike ``isinstance``, this does not require the optional members of :class:`Resource`."""
+    return hasattr(resource, "query") and hasattr(resource, "absence_is_final")
+
+
+def is_prunable(resource: Resource) -> TypeGuard[PrunableResource]:
+    return hasattr(resource, "forget")
 
 
 @runtime_checkable

@@ -20,7 +20,7 @@ import structlog
 from ...raft.core.errors import DuplicateGeneration, FencepostError, Outcome, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
 from ...raft.handlers import EffectContext
-from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee, QueryableResource, Resource
+from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from .steps import Ended, Stepper
 from .world import ClaimedEffect, NodeHandle
@@ -209,7 +209,7 @@ class Node:
 
     async def _query(self, attempt: Attempt) -> Reply:
         resource = self._used()
-        if not isinstance(resource, QueryableResource):
+        if not is_queryable(resource):
             return Reply(Status.UNKNOWN, why="it has no query")
         answer = await resource.query(attempt)
         return Reply(_FOUND[answer.found], answer.result)

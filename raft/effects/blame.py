@@ -18,8 +18,8 @@ from ..ports import (
     AttemptStatus,
     Found,
     Guarantee,
-    QueryableResource,
     Resource,
+    is_queryable,
     refusal_is_definite,
 )
 from .batch import checked_answer, is_definite, text_of
@@ -42,7 +42,7 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
     except Exception as cause:
         outcome = Outcome.RETRY if is_definite(error) else Outcome.UNKNOWN
         raise ResourceUnavailable(text_of(error), outcome=outcome) from cause
-    if len(attempts) == 1 and resource.guarantee is Guarantee.FENCED and isinstance(resource, QueryableResource):
+    if len(attempts) == 1 and resource.guarantee is Guarantee.FENCED and is_queryable(resource):
         with suppress(Exception):  # The same command may break the query too.
             async with bounded(ASK_TIMEOUT_S, f"resource {resource.name!r}"):
                 found, result = checked_answer(resource.name, await resource.query(attempts[0]))

@@ -11,7 +11,7 @@ from ..logs import get_logger
 from ..outbox.codec import Resolve
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Finding
-from ..ports import Answered, Found, QueryableResource
+from ..ports import Answered, Found, QueryableResource, is_queryable
 from .authority import Authority
 from .batch import attempt_of, checked_answer, text_of
 from .context import EffectsContext, ManagedResource
@@ -35,7 +35,7 @@ class InDoubtResolver:
 
     def __post_init__(self) -> None:
         resource = self._managed.resource
-        self._resource: QueryableResource | None = resource if isinstance(resource, QueryableResource) else None
+        self._resource: QueryableResource | None = resource if is_queryable(resource) else None
         self._to_ask: dict[int, Operation] = {}
         self._asked: Operation | None = None
         """The command being queried."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from ..core.errors import FenceError
 from ..logs import get_logger
-from ..ports import PrunableResource
+from ..ports import PrunableResource, is_prunable
 from .authority import Authority
 from .batch import text_of
 from .context import EffectsContext, ManagedResource
@@ -36,7 +36,7 @@ class Pruner:
 
     def __post_init__(self) -> None:
         resource = self._managed.resource
-        self._resource: PrunableResource | None = resource if isinstance(resource, PrunableResource) else None
+        self._resource: PrunableResource | None = resource if is_prunable(resource) else None
         self._due_at = 0
         """How many operations the cluster must have forgotten before the next round."""
         self._below = 0
