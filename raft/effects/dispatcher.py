@@ -21,6 +21,7 @@ from .health import HealthTracker
 from .policy import OnDead, age_ns, judge
 from .proposing import propose
 from .queue import DispatchQueue
+from .shared_entries import SharedEntries
 from .throttle import Throttle
 
 BUSY_NS = 50_000_000
@@ -76,6 +77,16 @@ class Dispatcher:
         self.health = HealthTracker(resource.name, self._cluster_time_ns())
         self._batches: set[Batch] = set()
         """Started, and their outcomes not yet applied."""
+        name, token = resource.name, authority.token
+        self._dispatches = SharedEntries[DispatchRow](
+            self._proposer, lambda rows: [Dispatch(name, token, rows)], self.dispatched, self._dispatch_lost
+        )
+        self._outcomes = SharedEntries[OutcomeRow](
+            self._proposer,
+            lambda rows: [Outcome(name, token, part) for part in in_parts(rows)],
+            self.finished,
+            self.late,
+        )
 
     @property
     def in_flight(self) -> int:
@@ -95,6 +106,7 @@ class Dispatcher:
     def revoke(self) -> None:
         """The tenure has ended: let the resource cancel what it still runs under this token."""
         self.suspend()
+        self._outcomes.abandon()
         revoke = getattr(self._resource, "revoke", None)
         if revoke is not None:
             self._context.runtime.run(partial(revoke, self._authority.token), self._revoked)
@@ -115,6 +127,7 @@ class Dispatcher:
 
     def pump(self) -> int:
         """Start as many batches as the concurrency allows. Returns the cluster time at which more is due, or 0."""
+        self._outcomes.flush()  # In a lane, an outcome must precede the next command's dispatch.
         if self._suspended:
             return 0
         queue = self.queue
@@ -128,13 +141,14 @@ class Dispatcher:
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
         others = self._managed.executing - self._executing
+        due_ns = 0
         while queue.has_ready and self._running + others < self._concurrency():
             if not self._authority.valid():
                 break
             allowed = self.throttle.allowance(cluster_now, self._running)
             if not allowed:  # Otherwise the slow start limits it, and the end of a call brings the next turn.
-                if (due_ns := self.throttle.ready_at_ns()) > cluster_now:
-                    return min(due_ns, queue.next_wake_ns() or due_ns)
+                if (ready_ns := self.throttle.ready_at_ns()) > cluster_now:
+                    due_ns = min(ready_ns, queue.next_wake_ns() or ready_ns)
                 break
             if self.throttle.backing_off:
                 queue.prefer_untried(newest=self.throttle.probes % 2 == 1)
@@ -144,8 +158,10 @@ class Dispatcher:
                 batch = self._start(operations)
                 self._paced_until_ns = now + PACE_NS if batch.deferred else 0
             elif queue.has_ready:
-                return cluster_now  # It has skipped enough for one turn.
-        return queue.next_wake_ns()
+                due_ns = cluster_now  # It has skipped enough for one turn.
+                break
+        self._dispatches.flush()
+        return due_ns or queue.next_wake_ns()
 
     def _concurrency(self) -> int:
         most = self._dispatch_policy.concurrency
@@ -176,15 +192,11 @@ class Dispatcher:
         self._running += 1
         self._batches.add(batch)
         rows = [new_tuple(DispatchRow, (each.index, each.attempt + 1)) for each in operations]
-        propose(
-            self._proposer,
-            Dispatch(self._resource.name, self._authority.token, rows),
-            applied=partial(self.dispatched, batch),
-            failed=partial(self._dispatch_lost, batch),
-            deferred=batch.deferred,
-        )
         if batch.beside:
+            self._dispatches.propose_now(batch, rows, deferred=batch.deferred)
             self._execute(batch)
+        else:
+            self._dispatches.add(batch, rows)
         return batch
 
     def _execute(self, batch: Batch) -> None:
@@ -327,19 +339,16 @@ class Dispatcher:
             )
             for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
         ]
-        entries = [Outcome(self._resource.name, self._authority.token, part) for part in in_parts(rows)]
         succeeded = [outcome.status for outcome in batch.outcomes].count(_SUCCEEDED)
         if succeeded:
             self._on_success()
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
         deferred = batch.deferred and succeeded == len(rows) and not self._proposer.outcomes_awaited()
-        propose(
-            self._proposer,
-            *entries,
-            applied=partial(self.finished, batch),
-            failed=partial(self.late, batch),
-            deferred=deferred,
-        )
+        if succeeded == len(rows) and not deferred:
+            # A success counts whenever it is applied, so it can wait for the end of this turn.
+            self._outcomes.add(batch, rows)
+        else:
+            self._outcomes.propose_now(batch, rows, deferred=deferred)
         self._running -= 1
         if succeeded == len(batch.outcomes):
             # The effects are durable, and the resource deduplicates them after a crash. So their lanes need not wait

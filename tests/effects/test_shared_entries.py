@@ -1,0 +1,42 @@
+"""Calls that start or end together share their dispatch and outcome entries."""
+
+from functools import partial
+
+import pytest
+
+from fencepost.raft.effects.shared_entries import ROWS_COLLECTED_MAX
+from fencepost.raft.outbox.operation import OperationState
+from fencepost.raft.ports import Guarantee
+
+from ..node.world import ResourceSpec, World
+
+
+def dispatcher_of(leader):
+    return leader.effects._tenure._sessions["ledger"].dispatcher
+
+
+@pytest.mark.parametrize(("calls", "entries"), [(10, 1), (ROWS_COLLECTED_MAX + 1, 2)])
+def test_calls_of_one_turn_share_entries(calls, entries):
+    with World(ResourceSpec(guarantee=Guarantee.KEYED, batch_limit=1, concurrency=calls)) as world:
+        leader, names = world.active_leader(), [f"c{number}" for number in range(calls)]
+        dispatcher, ended = dispatcher_of(leader), []
+        executed = dispatcher._executed
+        dispatcher._executed = lambda *arguments, **more: ended.append(partial(executed, *arguments, **more))
+        world.submit(leader, *names)
+        world.until(lambda: len(ended) == calls)
+        for each in ended:  # The simulation would deliver each in a turn of its own.
+            each()
+        world.until(lambda: all(leader.operation(name).state is OperationState.SUCCEEDED for name in names))
+        _, dispatches, outcomes = zip(*(leader.operation(name).history for name in names), strict=True)
+        assert [len({row.index for row in rows}) for rows in (dispatches, outcomes)] == [entries, entries]
+        assert sorted(leader.resource.batches) == sorted([name] for name in names)
+
+
+def test_a_success_that_is_collected_when_the_leader_steps_down_is_not_lost():
+    with World(ResourceSpec(guarantee=Guarantee.NAKED, batch_limit=1), voters=("n1",)) as world:
+        leader = world.active_leader()
+        dispatcher_of(leader)._on_success = lambda: leader.loop.step_down("test")
+        world.submit(leader, "a")
+        world.until(lambda: not leader.leads)
+        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        assert leader.resource.batches == [["a"]]
