@@ -81,7 +81,7 @@ class NatsResource(LocalFenceAdapter):
             try:
                 yield connection
             finally:
-                connection.busy = False
+                self._pool.release(connection)
         except NotDelivered as error:
             raise unavailable(self.name, f"stream {self._stream}: {error}", "check the server and the stream") from None
 

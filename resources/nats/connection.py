@@ -44,15 +44,16 @@ class Pool:
         self._login = {"token": user} if parts.password is None else {"user": user, "password": unquote(parts.password)}
         self._tls = tls
         self._connect_s, self._answer_s = connect_ns / 1e9, answer_ns / 1e9
-        self._connections: list[Connection] = []
+        self._connections: set[Connection] = set()
+        self._idle: list[Connection] = []
 
     async def acquire(self) -> Connection:
-        """A connection for the caller alone, until it clears ``busy``. Raises :class:`NotDelivered`."""
-        self._connections = [each for each in self._connections if not each.client.is_closed]
-        for connection in self._connections:
-            if not connection.busy:
-                connection.busy = True
+        """A connection for the caller alone, until :meth:`release`. Raises :class:`NotDelivered`."""
+        while self._idle:
+            connection = self._idle.pop()
+            if not connection.client.is_closed:
                 return connection
+        self._connections = {each for each in self._connections if not each.client.is_closed}
         options: dict[str, Any] = dict(self._login)
         if self._tls.configured or self._servers[0].startswith("tls:"):
             try:
@@ -62,7 +63,7 @@ class Pool:
         failures = []
         for server in list(self._servers):
             connection = Connection(self._answer_s)
-            self._connections.append(connection)
+            self._connections.add(connection)
             try:
                 await connection.connect(server, options, self._connect_s)
                 return connection
@@ -72,7 +73,11 @@ class Pool:
                 self._servers.append(server)
         raise NotDelivered("cannot connect to " + "; ".join(failures))
 
+    def release(self, connection: Connection) -> None:
+        self._idle.append(connection)
+
     async def close(self) -> None:
+        self._idle.clear()
         while self._connections:
             await self._connections.pop().close()
 
@@ -86,7 +91,6 @@ class Connection:
                 "a resource of kind nats needs nats-py", next_step="pip install '/path/to/fencepost[nats]'"
             ) from None
         self.client: Any = Client()
-        self.busy = True
         self._answer_s = answer_s
         self._inbox = self.client.new_inbox()
         self._requests = 0

@@ -72,7 +72,7 @@ class FencedProxy:
         self._answer_bytes_max = settings.answer_bytes_max
         self._authorization = authorization
         self._durably = Writer(marks)
-        self._under_way: dict[asyncio.Future[None], Bearer] = {}
+        self._under_way: dict[Bearer, set[asyncio.Future[None]]] = {}
         self._sent: set[str] = set()
         """Operations that this process has marked and not yet settled."""
         self._stopping = False
@@ -81,7 +81,7 @@ class FencedProxy:
         """Refuse new writes and finish those in flight, which would otherwise stay in doubt."""
         self._stopping = True
         if self._under_way:
-            await asyncio.wait(self._under_way, timeout=within_s)
+            await asyncio.wait(set().union(*self._under_way.values()), timeout=within_s)
 
     async def close(self) -> None:
         await self._client.close()
@@ -114,7 +114,8 @@ class FencedProxy:
         what = (request.method, request.path.removeprefix(OWN_PATH))
         if what == ("GET", "status"):
             status = dict(await self._durably(self._marks.status))
-            return json_answer({**status, "upstream_keyed": self._keyed, "under_way": len(self._under_way)})
+            under_way = sum(map(len, self._under_way.values()))
+            return json_answer({**status, "upstream_keyed": self._keyed, "under_way": under_way})
         if what == ("POST", "claim"):
             bearer = _bearer(request)
             if bearer is None:
@@ -159,11 +160,14 @@ class FencedProxy:
             return await self._pass(request)
         # A claim with a higher token either precedes the mark, which is then refused, or waits for this request.
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._under_way[done] = bearer
+        requests = self._under_way.setdefault(bearer, set())
+        requests.add(done)
         try:
             return await self._marked(request, bearer, _operation_id(request))
         finally:
-            del self._under_way[done]
+            requests.remove(done)
+            if not requests:
+                del self._under_way[bearer]
             done.set_result(None)
 
     async def _marked(self, request: HttpRequest, bearer: Bearer, operation_id: str) -> HttpAnswer:
@@ -221,9 +225,9 @@ class FencedProxy:
     async def _after_lower(self, bearer: Bearer) -> None:
         """Wait for requests in flight with lower tokens. Each has a timeout, and the fence refuses new ones."""
         scope, token = bearer.scope, bearer.token
-        lower = [done for done, each in self._under_way.items() if each.scope == scope and each.token < token]
+        lower = [requests for each, requests in self._under_way.items() if each.scope == scope and each.token < token]
         if lower:
-            await asyncio.wait(lower)
+            await asyncio.wait(set().union(*lower))
 
     # -- the other side -----------------------------------------------------------------------------------
 
