@@ -17,7 +17,17 @@ from ..raft.core.entry import Entry, EntryKind
 from ..raft.core.errors import UnknownEntry
 from ..raft.core.token import token_json
 from ..raft.node.apply.cluster import decode_change
-from ..raft.outbox.codec import Command, Dispatch, Election, Outcome, OutcomeRow, Resolve, Retention, decode
+from ..raft.outbox.codec import (
+    Command,
+    Definitions,
+    Dispatch,
+    Election,
+    Outcome,
+    OutcomeRow,
+    Resolve,
+    Retention,
+    decode,
+)
 from ..raft.outbox.transitions import Finding, Verdict
 from ..raft.values import json_or_text
 from .output import retention_text, token_text
@@ -78,6 +88,8 @@ def _outbox(data: bytes) -> dict[str, Any]:
             body["attempts"] = [_outcome(row) for row in body.pop("rows")]
         case Election():
             body["stages"] = [stage._asdict() for stage in record.stages]
+        case Definitions():
+            body["on_end"] = {f"{resource}.{effect}": each._asdict() for resource, effect, each in record.on_end}
         case Resolve():
             finding, result = _name(Finding, record.finding), json_or_text(record.result)
             body |= {"finding": finding, "attempt": record.attempt or None, "result": result}
@@ -131,6 +143,11 @@ def summary(row: Mapping[str, Any]) -> str:
         case name if name.startswith("lease."):
             request = f": {content['scope']} for {content['holder']}" if "scope" in content else ""
             return f"{name} {content['key'][:8]}/{int(content['key'][-16:], 16)}{request}"
+        case "definitions":
+            pairs = [f"{name} -> {each['resource']}.{each['effect']}" for name, each in content["on_end"].items()]
+            return f"on_end: {', '.join(pairs) or 'none'}"
+        case "enqueue":
+            return "enqueue: the next follow-up takes this index"
         case "tick":
             return "tick: advances cluster time"
         case "retention":

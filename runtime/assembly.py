@@ -50,7 +50,7 @@ from ..raft.node.readiness import readiness
 from ..raft.node.runner import BlockingRunner
 from ..raft.node.service import ClientService
 from ..raft.node.snapshots import SnapshotKeeper
-from ..raft.outbox.codec import Retention
+from ..raft.outbox.codec import OnEndByEffect, Retention
 from ..raft.outbox.machine import OutboxMachine
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource, Transport
 from ..storage.identity import DataDirectory
@@ -127,6 +127,7 @@ class Settings:
     activation_policies: Mapping[str, ActivationPolicy]
     dispatch_policies: Mapping[str, DispatchPolicy]
     retention: Retention
+    on_end: OnEndByEffect = field(default_factory=dict)
     segment_bytes: int
     low_bytes: int = DEFAULT_LOW_BYTES
     snapshots_kept: int = KEPT
@@ -177,6 +178,8 @@ class AssembledNode:
             dispatch_policies=settings.dispatch_policies,
             pauses=lambda: self.applier.cluster.pauses,
             retention=settings.retention,
+            on_end=settings.on_end,
+            require_level=lambda feature, level: self.levels.require(feature, level),
             runtime=self.runtime,
             clock=self.clock,
             randomness=ports.randomness,

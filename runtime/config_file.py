@@ -14,7 +14,9 @@ from typing import Any
 
 from ..raft.core.errors import ConfigurationError
 from ..raft.core.options import SECOND
+from ..raft.outbox.codec import OnEnd
 from ..raft.outbox.operation_id import FUTURE_NS_MAX
+from ..resources.common.on_end import OnEndSettings
 from ..resources.common.registration import ResourceSettings
 from ..resources.common.settings import (
     Document,
@@ -192,8 +194,10 @@ def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> 
         document.problem([*path, "kind"], str(error))
         return None
     with calling(registration.kind, name):
-        effects = _read_effects(document, registration, table, [*path, "effects"])
-        resource = document.section(registration, table, path, also=("kind", "effects"), name=name, effects=effects)
+        effects, on_end = _read_effects(document, registration, table, [*path, "effects"])
+        resource = document.section(
+            registration, table, path, also=("kind", "effects"), name=name, effects=effects, on_end=on_end
+        )
         if resource is None:
             return None
         for key, text in resource.validate(table):
@@ -205,10 +209,18 @@ def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> 
 
 def _read_effects(
     document: Document, registration: type[ResourceSettings], table: Mapping[str, Any], path: list[str]
-) -> dict[str, Any]:
+) -> tuple[dict[str, Any], dict[str, OnEnd]]:
     tables, section = document.table(table, path), registration.effect_type
     if not tables and not registration.effects_optional:
         keys = ", ".join(f"{key} = …" for key, (_, each) in settings_of(section).items() if each.required)
         document.problem(path, f"no effect; add [{'.'.join(path)}.NAME]{keys and ' with '}{keys}")
-    effects = {name: document.section(section, document.table(tables, [*path, name]), [*path, name]) for name in tables}
-    return {name: effect for name, effect in effects.items() if effect is not None}
+    effects, on_end = {}, {}
+    for name in tables:
+        keys_given, where = document.table(tables, [*path, name]), [*path, name, "on_end"]
+        if (effect := document.section(section, keys_given, [*path, name], also=("on_end",))) is not None:
+            effects[name] = effect
+        if not isinstance(keys_given.get("on_end", {}), dict):
+            document.problem(where, 'must be a table such as {resource = "shop", effect = "settle"}')
+        elif "on_end" in keys_given and (target := document.section(OnEndSettings, keys_given["on_end"], where)):
+            on_end[name] = target.definition()
+    return effects, on_end

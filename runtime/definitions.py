@@ -5,9 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
+from ..raft.outbox.codec import OnEndByEffect
 from ..raft.ports import Resource
+from ..resources.common.on_end import on_end_problems
 from ..resources.registry import calling
 from .config import NodeConfiguration
+from .config_file import invalid
+from .parts import Parts
 
 
 def make_resources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Resource]:
@@ -19,9 +23,26 @@ def make_resources(configuration: NodeConfiguration, environment: Mapping[str, s
     return made
 
 
+def checked_on_end(configuration: NodeConfiguration, parts: Parts) -> OnEndByEffect:
+    """The ``on_end`` definitions of the file and of the program. Raises :class:`ConfigurationError`."""
+    on_end, problems = _on_end(configuration, parts)
+    if problems:
+        raise invalid(configuration.source, problems)
+    return on_end
+
+
+def _on_end(configuration: NodeConfiguration, parts: Parts) -> tuple[OnEndByEffect, list[str]]:
+    configured = configuration.resources
+    on_end = {(name, effect): each for name in configured for effect, each in configured[name].on_end.items()}
+    on_end.update(parts.on_end)
+    effects = {name: set(each.effects) for name, each in configured.items()}
+    effects |= {name: set(each.effects) for name, each in parts.resources.items()}
+    return on_end, list(on_end_problems(on_end, effects))
+
+
 def check_definitions(configuration: NodeConfiguration) -> tuple[list[str], list[str]]:
     """Problems and warnings, one line each."""
-    problems: list[str] = []
+    _, problems = _on_end(configuration, Parts())
     warnings: list[str] = []
     for name, settings in configuration.resources.items():
         for key, path in settings.paths().items():

@@ -29,7 +29,7 @@ from ..transport.peers import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from .assembly import AssembledNode, Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
-from .definitions import make_resources
+from .definitions import checked_on_end, make_resources
 from .parts import Parts
 from .sources.coordinator import Source
 from .tls import client_hosts, load_tls, plain_warnings, tls_status
@@ -57,6 +57,7 @@ class ComposedNode(AssembledNode):
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
         parts = parts or Parts()
+        settings = _settings(configuration, parts)
         platform = self._platform = parts.platform
         event_loop = asyncio.get_running_loop()
         sources = {name: Source(each.kind, each.connector(os.environ)) for name, each in configuration.sources.items()}
@@ -87,7 +88,7 @@ class ComposedNode(AssembledNode):
             while_loading=while_loading,
         )
         try:
-            super().__init__(ports, _settings(configuration, parts))
+            super().__init__(ports, settings)
             if self.tls is not None:
                 self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
                 self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
@@ -238,6 +239,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         activation_policies={**activation, **parts.activation_policies},
         dispatch_policies=dispatch,
         retention=Retention(configuration.outbox.retention_ns, configuration.outbox.retention_count),
+        on_end=checked_on_end(configuration, parts),
         segment_bytes=configuration.storage.segment_bytes,
         low_bytes=configuration.storage.low_bytes,
         snapshots_kept=configuration.snapshots.kept,

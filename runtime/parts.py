@@ -11,6 +11,7 @@ from typing import Any
 from ..raft.effects.policy import ActivationPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
 from ..raft.node.runner import BlockingRunner, ThreadRunner
+from ..raft.outbox.codec import OnEndByEffect
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource
 from ..storage.disk import Disk
 from ..storage.log_store import FileLogStore
@@ -48,6 +49,7 @@ class Parts:
     resources: Mapping[str, Resource] = field(default_factory=dict)
     retry_policies: Mapping[str, RetryPolicy] = field(default_factory=dict)
     activation_policies: Mapping[str, ActivationPolicy] = field(default_factory=dict)
+    on_end: OnEndByEffect = field(default_factory=dict)
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
     """Makes what effects run on, from the node's loop."""
     definitions: Mapping[str, Any] = field(default_factory=dict)

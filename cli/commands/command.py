@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 import click
@@ -44,11 +44,17 @@ _SHOW_COLUMNS = (
     *_TIMES,
     "result",
     "error",
-    Column("waiting", lambda row: row.explanation or row.waiting_reason or None),
+    Column("waiting", lambda row: row.get("explanation") or row["waiting_reason"] or None),
     "payload",
+    "follows",
+    Column("follow-ups", lambda row: ", ".join(map(_follow_up_text, row.get("follow_ups", ()))) or None),
 )
 _ATTEMPT = Column("attempt", lambda row: row.attempt or None)
 _HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
+
+
+def _follow_up_text(link: Mapping[str, Any]) -> str:
+    return f"{link['id']} (reports {link['ending']} to {link['resource']}.{link['effect']}: {link['state']})"
 
 
 def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:

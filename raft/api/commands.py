@@ -49,8 +49,19 @@ class Transition(Struct):
     note: str
 
 
+class FollowUpLink(Struct):
+    """The follow-up command for one ending of a command. `ending` is the state that it reports, `state` its own."""
+
+    id: str
+    ending: CommandState
+    resource: str
+    effect: str
+    state: CommandState
+
+
 class CommandDetail(CommandSummary, kw_only=True):
-    """A command with its payload, as text, and its history."""
+    """A command with its payload, as text, and its history. If it is a follow-up, `follows` is the id of the command
+    whose ending it reports."""
 
     payload: str
     not_before_ns: Int64 | None
@@ -62,6 +73,8 @@ class CommandDetail(CommandSummary, kw_only=True):
     explanation: str = ""
     """Why it is unfinished and when it is tried next. `waiting_reason` has only reasons outside the queue."""
     history: list[Transition]
+    follows: str | None = None
+    follow_ups: list[FollowUpLink] = []
     read: Read | UnsetType = UNSET
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from ..api.health import Pause
 from ..core.token import FencingToken
-from ..outbox.codec import OutcomeRow, Retention
+from ..outbox.codec import OnEndByEffect, OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..ports import Clock, Randomness, Resource
 from .late_successes import LateSuccesses
@@ -40,6 +40,9 @@ class EffectsContext:
     pauses: Callable[[], Mapping[str, Pause]]
     """The replicated pauses, by resource."""
     retention: Retention
+    on_end: OnEndByEffect
+    """This node's definitions. They are replaced as a whole, never changed."""
+    require_level: Callable[[str, int], None]
     runtime: EffectsRuntime
     clock: Clock
     randomness: Randomness

@@ -16,7 +16,7 @@ from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.changes import Changes
-from ..outbox.codec import OutcomeRow, Retention
+from ..outbox.codec import OnEndByEffect, OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import Operation, OperationState
 from ..ports import Clock, Fence, Randomness, Resource
@@ -59,6 +59,8 @@ class EffectsCoordinator:
         dispatch_policies: Mapping[str, DispatchPolicy],
         pauses: Callable[[], Mapping[str, Pause]],
         retention: Retention,
+        on_end: OnEndByEffect,
+        require_level: Callable[[str, int], None],
     ) -> None:
         """``holder`` identifies this process, also across restarts. Missing policies take their defaults."""
         self.holder = holder
@@ -100,6 +102,8 @@ class EffectsCoordinator:
             resources=self._managed,
             pauses=pauses,
             retention=retention,
+            on_end=on_end,
+            require_level=require_level,
             runtime=self._runtime,
             clock=clock,
             randomness=randomness,
@@ -108,6 +112,13 @@ class EffectsCoordinator:
             late=LateSuccesses(),
             on_late=self._keep_late,
         )
+
+    def define_on_end(self, on_end: OnEndByEffect) -> None:
+        """Replace the ``on_end`` definitions. If this node leads, they hold for every ending that it proposes next."""
+        self._context.on_end = on_end
+        if self.acting is not None:
+            self.acting.record_definitions()
+            self._node_loop.wake()
 
     # -- LoopObserver -----------------------------------------------------------------------------
 

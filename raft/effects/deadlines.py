@@ -6,7 +6,7 @@ The replicated state only sees time through entries, so an idle leader has to ap
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from ..core.token import FencingToken
 from ..logs import get_logger
@@ -69,8 +69,8 @@ class Deadlines:
             if window_ns == SUSPENDED:
                 _LOG.warning("retention suspended", next_step="synchronise the clocks (NTP)")
 
-    def pump(self, cluster_time_ns: int) -> int:
-        """Propose what is due. Returns the cluster time at which more is due, or 0."""
+    def pump(self, cluster_time_ns: int, blocked: Collection[str] = ()) -> int:
+        """Propose what is due, except at ``blocked`` resources. Returns the cluster time at which more is due, or 0."""
         if self._proposed:
             return 0  # This is called again when that entry is applied.
         # One entry's worth at a time: a hundred thousand commands may share a deadline.
@@ -83,7 +83,7 @@ class Deadlines:
                 self._overdue[index] = operation
         next_ns = self._deadlines[0][0] if self._deadlines else 0
         if self._overdue:
-            self._expire()
+            self._expire(blocked)
         forgetting_ns = self._machine.next_forgetting_ns()
         if forgetting_ns and not self._proposed:
             if forgetting_ns > self._machine.cluster_time_ns:
@@ -94,13 +94,13 @@ class Deadlines:
                 next_ns = min(next_ns, forgetting_ns) if next_ns else forgetting_ns
         return next_ns
 
-    def _expire(self) -> None:
+    def _expire(self, blocked: Collection[str]) -> None:
         by_resource: dict[str, list[int]] = {}
         for index, operation in list(self._overdue.items()):
             # A redrive clears the deadline.
             if operation.state in AT_REST or not operation.deadline_ns:
                 del self._overdue[index]
-            elif operation.state in _FREE:
+            elif operation.state in _FREE and operation.resource not in blocked:
                 by_resource.setdefault(operation.resource, []).append(index)
         for resource, indexes in by_resource.items():
             self._propose(Expiry(resource, self._token, indexes[:EXPIRED_AT_ONCE]))

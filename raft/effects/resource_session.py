@@ -69,6 +69,8 @@ class ResourceSession:
         self.retry: asyncio.TimerHandle | None = None
         self.overdue: asyncio.TimerHandle | None = None
         self.last_error = ""
+        self.blocked = False
+        """The resource must not be used, so it is not claimed."""
         self._was_paused = False
         self._assess_at_ns = 0
 
@@ -87,7 +89,7 @@ class ResourceSession:
 
     def activate(self, draining: bool) -> bool:
         """Called when the activation entry is applied. Returns whether the resource became active."""
-        if self.claiming or self.retry is not None:
+        if self.claiming or self.retry is not None or self.blocked:
             return False  # It failed again after that claim: the next claim decides.
         self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
         if not draining:
@@ -97,6 +99,17 @@ class ResourceSession:
         self.resolver.consider(self._context.machine.pending.get(self.name, {}).values())
         _LOG.info("resource active", **self._log_fields)
         return True
+
+    def block(self, reason: str) -> None:
+        self.blocked, self.last_error, self._assess_at_ns = True, reason, 0
+        self.enter(ActivationState.FENCING)
+        self.dispatcher.suspend()
+        self._cancel_timers()
+        _LOG.warning("resource_blocked", resource=self.name, reason=reason)
+
+    def unblock(self) -> None:
+        self.blocked, self.last_error = False, ""
+        self.claim()
 
     def revoke(self) -> None:
         self.enter(ActivationState.REVOKED)
@@ -168,7 +181,7 @@ class ResourceSession:
         self._on_success()
 
     def claim(self) -> None:
-        if self.claiming or self._authority.revoked:
+        if self.claiming or self.blocked or self._authority.revoked:
             return
         if self.retry is not None:
             self.retry.cancel()
@@ -206,7 +219,7 @@ class ResourceSession:
 
     def _claimed(self, previous: Fence | None, error: BaseException | None) -> None:
         self.claiming = False
-        if self._authority.revoked:
+        if self._authority.revoked or self.blocked:
             return
         if error is not None:
             if isinstance(error, StaleLeader):

@@ -7,6 +7,7 @@ from typing import Any
 
 from ..api.method import to_wire
 from ..core.entry import Entry
+from ..core.level import LevelTooLow
 from ..core.token import token_json
 from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, Election
 from ..outbox.machine import SubmitResult
@@ -16,6 +17,7 @@ from .activation import ActivationState, StageClock
 from .authority import Authority
 from .context import EffectsContext
 from .deadlines import Deadlines
+from .follow_ups import LEVEL_TOO_LOW, FollowUps
 from .proposing import propose
 from .resource_session import ResourceSession
 from .timeouts import ASK_TIMEOUT_S
@@ -41,6 +43,7 @@ class Tenure:
         self._activated: list[ResourceSession] = []
         self._recorded: list[str] = []
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
+        self._follow_ups = FollowUps(context, self.token.incarnation)
         self._unrecorded: UnrecordedAttempts | None = None
         self._last_applied = 0
         self._sessions = {
@@ -67,9 +70,13 @@ class Tenure:
                 return []
             if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
                 return []  # Which commands an earlier incarnation may have executed depends on the time.
+            if self.token.incarnation > 1 and self._context.machine.follow_ups:
+                self._follow_ups.enqueue()
+                return []  # It may have executed these too, and only commands with an index can be marked.
             # The term's no-op is applied, and with it everything that earlier leaders committed.
             self.recovered = True
             self._stages.reached("catch-up", self._context.clock.monotonic_ns())
+            self.record_definitions()
             # Before any activation, which would put these commands in doubt or repeat them.
             self._context.late.propose(self._context.node_loop)
             self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
@@ -84,6 +91,15 @@ class Tenure:
             if session.activate(self._draining) and all(each.filled for each in self._sessions.values()):
                 self._reconciled()
         return filled
+
+    def record_definitions(self) -> None:
+        """Put this node's ``on_end`` definitions into the log, or block their resources until the level allows that."""
+        self._follow_ups.record_definitions()
+        for name, session in self._sessions.items():
+            if name in self._follow_ups.blocked and not session.blocked:
+                session.block(LEVEL_TOO_LOW)
+            elif session.blocked and name not in self._follow_ups.blocked:
+                session.unblock()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         was_recovered = self.recovered  # Otherwise recovery itself sees the commands among these entries.
@@ -119,6 +135,14 @@ class Tenure:
                 session.resolver.consider((operation,))
 
     # -- operator requests ------------------------------------------------------------------------
+
+    def check_may_end(self, operation: Operation) -> None:
+        """Raises :class:`LevelTooLow` if an ending of the command could not have its follow-up."""
+        if operation.resource in self._follow_ups.blocked:
+            raise LevelTooLow(
+                f"resource {operation.resource!r} has an effect with on_end, which needs feature level 3",
+                next_step="fencepost cluster upgrade",
+            )
 
     def hold(self, operation: Operation) -> None:
         """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
@@ -163,10 +187,14 @@ class Tenure:
             self._unrecorded.pump()
         elif self._last_applied >= self._term_start_index:
             self.entries_applied(self._last_applied)  # It was waiting for the time.
+        if self.recovered:
+            if not self._follow_ups.is_current:
+                self.record_definitions()
+            self._follow_ups.enqueue()
         if self.recovered and self._sessions:  # Without resources there is nothing to retain.
             self._deadlines.settle(self._context.retention)
-        earliest = self._deadlines.pump(self._context.node_loop.cluster_time_ns()) if self.recovered else 0
         now_ns = self._context.node_loop.cluster_time_ns()
+        earliest = self._deadlines.pump(now_ns, self._follow_ups.blocked) if self.recovered else 0
         for session in self._sessions.values():
             wake_ns = session.pump(now_ns)
             if wake_ns and (not earliest or wake_ns < earliest):

@@ -6,6 +6,8 @@ The client encodes a submission once, and the same bytes are appended, replicate
 from __future__ import annotations
 
 import hashlib
+import re
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -30,6 +32,8 @@ EXPIRY = 10
 TICK = 11
 RETENTION = 12
 UNCERTAIN = 13
+DEFINITIONS = 14
+ENQUEUE = 15
 
 INTERVENTIONS = {CANCEL: "cancel", REDRIVE: "redrive", RESOLVE: "resolve", DISCARD: "discard", EXPIRY: "deadline"}
 """The entry types that change a command other than by an attempt, with their names in metrics."""
@@ -40,6 +44,11 @@ LANE_BYTES_MAX = 512
 NOTE_BYTES_MAX = 1000
 TIME_NS_MAX = 1 << 62
 PAYLOAD_BYTES_MAX = 1 << 20
+
+ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
+"""The states that can have a follow-up."""
+FOLLOW_UP_PREFIX = "on-end-"
+is_follow_up_id = re.compile(FOLLOW_UP_PREFIX + "[0-9a-f]{32}").fullmatch
 
 
 class Command(NamedTuple):
@@ -168,6 +177,29 @@ class Uncertain(NamedTuple):
     """Whether they go in doubt, because the resource would not recognise a repeat."""
 
 
+class OnEnd(NamedTuple):
+    """The effect that receives a follow-up command whenever a command of another effect ends in one of ``states``."""
+
+    resource: str
+    effect: str
+    states: tuple[str, ...] = ENDINGS
+
+
+OnEndByEffect = Mapping[tuple[str, str], OnEnd]
+"""By the resource and effect of the command that ends."""
+
+
+class Definitions(NamedTuple):
+    """The leader's ``on_end`` definitions, by resource and effect. They replace all earlier ones. From level 3."""
+
+    incarnation: int
+    on_end: list[tuple[str, str, OnEnd]]
+
+
+class Enqueue(NamedTuple):
+    """Gives its index to the oldest follow-up that has none. From feature level 3."""
+
+
 class Tick(NamedTuple):
     """Only advances cluster time."""
 
@@ -205,6 +237,8 @@ OutboxEntry = (
     | Tick
     | Retention
     | Uncertain
+    | Definitions
+    | Enqueue
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -222,6 +256,8 @@ _KIND_OF: dict[type, int] = {
     Tick: TICK,
     Retention: RETENTION,
     Uncertain: UNCERTAIN,
+    Definitions: DEFINITIONS,
+    Enqueue: ENQUEUE,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -301,6 +337,8 @@ def _check_sizes(command: Command) -> None:
         _check_name("resource", resource, NAME_BYTES_MAX, required=True)
         _check_name("effect", effect, NAME_BYTES_MAX, required=True)
         _check_name("lane", lane, LANE_BYTES_MAX, required=False)
+    if FOLLOW_UP_PREFIX in operation_id and is_follow_up_id(operation_id):
+        raise CommandInvalid(f"operation id {operation_id!r} has the form that is reserved for follow-ups")
     if len(payload) > PAYLOAD_BYTES_MAX:
         raise CommandInvalid(
             f"payload of {len(command.payload)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",

@@ -111,6 +111,8 @@ def _archive_violations(state: OutboxState, archived: list[Operation]) -> Iterat
 def _index_violations(state: OutboxState, archived: list[Operation]) -> Iterator[str]:
     """The lookup tables must match the operations, from which a restore rebuilds them."""
     in_order = list(state.by_id.values())
+    if state.level < 3 and (state.on_end or state.follow_ups):
+        yield "follow-ups below feature level 3"
     if [operation.index for operation in in_order] != sorted({operation.index for operation in in_order}):
         yield "operations are not in log order, or two share an index"
     if {operation.index: operation for operation in in_order} != state.by_index:

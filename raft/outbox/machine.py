@@ -15,7 +15,7 @@ from google_crc32c import extend as crc_extend
 
 from ..core.contents import Contents
 from ..core.entry import Entry
-from . import codec, lifecycle, operator_requests, retention, uncertainty
+from . import codec, follow_ups, lifecycle, operator_requests, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
@@ -41,6 +41,8 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.TICK: lambda state, entry, tick: None,  # Only advances cluster time.
     codec.RETENTION: retention.apply_retention,
     codec.UNCERTAIN: uncertainty.apply_uncertain,
+    codec.DEFINITIONS: follow_ups.apply_definitions,
+    codec.ENQUEUE: follow_ups.apply_enqueue,
 }
 
 
@@ -50,8 +52,8 @@ class OutboxMachine(OutboxState):
     def apply(self, entry: Entry) -> Any:
         """Apply a committed entry. Raises :class:`UnknownEntry`, with the state untouched, if it is too new.
 
-        Returns :class:`SubmitResult` or :class:`Expired` for a command, None for Election, Tick and Retention, and
-        otherwise the changed operations.
+        Returns :class:`SubmitResult` or :class:`Expired` for a new command, a list of operations for an entry that
+        changes commands, and otherwise None.
         """
         return self.apply_batch([entry])[0]
 
@@ -69,6 +71,8 @@ class OutboxMachine(OutboxState):
             if len(results) == start:
                 decoded = codec.decode(entry.data, plain=True)
                 results.append(_RULES[entry.data[1]](self, entry, decoded))
+                if self.on_end and type(results[-1]) is list:
+                    follow_ups.create_follow_ups(self, entry, results[-1])
             entry = entries[len(results) - 1]
             if self.compact:
                 self.inputs = reduce(crc_extend, map(_data, entries[start : len(results)]), self.inputs)

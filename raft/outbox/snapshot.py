@@ -15,10 +15,10 @@ import msgspec
 from ..core.contents import Contents, Volume, VolumeName
 from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from .blocks import Block
-from .codec import Activation, Retention
+from .codec import Activation, OnEnd, Retention
 from .operation import FINAL, Operation
 from .retention import forget_run
-from .state import ActivationRecord, ElectionRecord, OutboxState, Purge
+from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import operation_terms, other_terms, sum_of
 
 FORMAT_VERSION = 5
@@ -35,6 +35,7 @@ _OPERATIONS = b"O"
 _ARCHIVE = b"A"
 _ADDITIONS = b"X"
 _BLOCK = b"B"
+_FOLLOW_UP = b"F"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
 
@@ -66,6 +67,8 @@ class Additions(msgspec.Struct, omit_defaults=True):
 
     fenced_terms: list[tuple[str, int]] = []
     purge: Purge | None = None
+    on_end: list[tuple[str, str, OnEnd]] = []
+    incarnations: list[tuple[int, int]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -116,13 +119,15 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
     head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
     chunks = [_ARCHIVE + _ENCODER.encode(head)]
     if state.level >= 3:
-        chunks.append(
-            _ADDITIONS
-            + _ENCODER.encode(
-                Additions(sorted(state.fenced_terms.items()), purge=state.purge if state.purge.index else None)
-            )
+        additions = Additions(
+            fenced_terms=sorted(state.fenced_terms.items()),
+            purge=state.purge if state.purge.index else None,
+            on_end=[(resource, effect, on_end) for (resource, effect), on_end in sorted(state.on_end.items())],
+            incarnations=state.incarnations,
         )
-    return chain(chunks, (_BLOCK + each.read(0, each.name.size) for each in loose))
+        chunks.append(_ADDITIONS + _ENCODER.encode(additions))
+    follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
+    return chain(chunks, follow_ups, (_BLOCK + each.read(0, each.name.size) for each in loose))
 
 
 def encode_state(
@@ -177,6 +182,8 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
         hasher.update(chunk)
         if kind == _BLOCK and state.compact:
             _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
+        elif kind == _FOLLOW_UP and state.level >= 3:
+            _load_follow_up(state, chunk)
         elif kind == _OPERATIONS:
             _load_operations(state, chunk)
         else:
@@ -236,6 +243,16 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
         raise _corrupt(f"the state of feature level 3 cannot be decoded: {error}") from error
     state.level, state.fenced_terms = 3, dict(additions.fenced_terms)
     state.purge = additions.purge or Purge()
+    state.on_end = {(resource, effect): on_end for resource, effect, on_end in additions.on_end}
+    state.incarnations = additions.incarnations
+
+
+def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
+    try:
+        follow_up = msgspec.msgpack.decode(memoryview(chunk)[1:], type=FollowUp)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"a follow-up that cannot be decoded: {error}") from error
+    state.follow_ups[follow_up.id] = follow_up
 
 
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from .archive import Archive
 from .capture import Captures
-from .codec import Activation, Election, Retention
+from .codec import Activation, Election, OnEnd, Retention
 from .operation import TERMINAL, Operation, OperationState
 from .tables import ID_PARTS, INDEX_BITS, OperationsById, OperationsByIndex, Remembered
 
@@ -42,6 +42,24 @@ class Purge(Struct, frozen=True):
     """How many commands had been forgotten by then."""
     log_index: int = 0
     """They all finished at or before this index."""
+
+
+class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """A follow-up that waits for its log index, with the ending that it reports. Stored as a map, by these names."""
+
+    id: str
+    resource: str
+    effect: str
+    lane: str
+    term: int
+    time_ns: int
+    command_id: str
+    command_resource: str
+    command_effect: str
+    state: OperationState
+    result: bytes
+    error: str
+    request: bytes
 
 
 class OutboxState:
@@ -78,6 +96,12 @@ class OutboxState:
         """By resource: the activation with the highest token applied so far."""
         self.fenced_terms: dict[str, int] = {}
         """By resource: the last term in which it was activated as fenced. Empty below feature level 3."""
+        self.on_end: dict[tuple[str, str], OnEnd] = {}
+        """The definitions in force, by resource and effect."""
+        self.incarnations: list[tuple[int, int]] = []
+        """For each incarnation that recorded such definitions: the index at which it first did, and its number."""
+        self.follow_ups: OrderedDict[str, FollowUp] = OrderedDict()
+        """The follow-ups that wait for a log index, by id, oldest first."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.terms = 0
@@ -92,6 +116,11 @@ class OutboxState:
     def compact(self) -> bool:
         """Whether operations are compact and get archived."""
         return self.level >= 2
+
+    @property
+    def incarnation(self) -> int:
+        """The incarnation that recorded the ``on_end`` definitions; 0 if none has."""
+        return self.incarnations[-1][1] if self.incarnations else 0
 
     @property
     def done_watermark(self) -> int:

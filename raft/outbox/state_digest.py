@@ -22,7 +22,7 @@ import msgspec
 from ..core.token import FencingToken
 from .codec import Activation, Retention
 from .operation import HistoryRow, Operation, OperationState
-from .state import ActivationRecord, ElectionRecord, OutboxState
+from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState
 
 DIGEST_VERSION = 2
 """Increment it whenever the computation changes. Digests of different versions are not compared."""
@@ -46,6 +46,7 @@ _COUNTERS = Struct(">cQQQQ").pack
 _COURSE = Struct(">cQQQQQ?").pack
 _SUMMARY = Struct(">QQQQQQ").pack
 _encode = msgspec.msgpack.Encoder().encode
+_encode_sorted = msgspec.msgpack.Encoder(order="sorted").encode
 _crc_of: Callable[[bytes], int] = google_crc32c.value
 _crc_extend: Callable[[int, bytes], int] = google_crc32c.extend
 _SUCCEEDED = OperationState.SUCCEEDED
@@ -94,6 +95,11 @@ def record_term(record: Activation | ActivationRecord | ElectionRecord | Retenti
     return crc * crc
 
 
+def follow_up_term(follow_up: FollowUp) -> int:
+    crc = _crc_of(b"FollowUp" + _encode_sorted(follow_up))
+    return crc * crc
+
+
 def kept_row_term(operation: Operation, row: HistoryRow) -> int:
     """The :func:`row_term` of an existing history row."""
     result = operation.result if row.state == _SUCCEEDED else b""
@@ -115,6 +121,7 @@ def other_terms(state: OutboxState) -> int:
     total = sum([record_term(activation) for activation in state.tokens.values()])
     total += sum([record_term(election) for election in state.elections])
     total += sum([record_term(activation) for activation in state.activations])
+    total += sum(map(follow_up_term, state.follow_ups.values()))
     # The default retention has no term, so sums from versions without retention stay valid.
     return total + (record_term(state.retention) if any(state.retention) else 0)
 
@@ -140,5 +147,7 @@ def digest_of(state: OutboxState) -> bytes:
         summary += _encode(sorted(state.fenced_terms.items()))
     if state.purge.index:
         summary += _encode(state.purge)
+    if state.incarnations:
+        summary += _encode((state.incarnations, sorted(state.on_end.items())))
     version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION
     return bytes((version,)) + hashlib.blake2b(summary, digest_size=DIGEST_BYTES).digest()

@@ -15,7 +15,7 @@ _TOKENS = re.compile(
     | (?P<dollar>\$(?P<tag>(?:[A-Za-z_]\w*)?)\$.*?\$(?P=tag)\$)
     | (?P<number>\$\d+)
     | (?P<cast>::)
-    | :(?P<name>[^\W\d]\w*)
+    | :(?P<name>[^\W\d]\w*(?:\.\w+)*)
     | (?P<word>[^\W\d][\w$]*)
     | (?P<end>;)
     """,

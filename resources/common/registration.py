@@ -14,6 +14,7 @@ from typing import Any, ClassVar, NamedTuple
 
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.options import SECOND
+from ...raft.outbox.codec import OnEnd
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import FOREVER_NS
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
@@ -63,6 +64,8 @@ class ResourceSettings(ABC):
 
     name: str
     effects: Mapping[str, Any] = field(default_factory=dict)
+    on_end: Mapping[str, OnEnd] = field(default_factory=dict)
+    """By effect. Every kind has this setting, so it is not a field of ``effect_type``."""
     required: bool = setting(
         "required", BOOL, "whether the node is ready only once this resource is active", default=True
     )
@@ -173,6 +176,7 @@ class ResourceSettings(ABC):
             "dispatch_horizon_ns": self.dispatch_horizon_ns,
             "schema": "",
             "effects": effects,
+            **({"on_end": dict(self.on_end)} if self.on_end else {}),
             **({"before_activation": True} if self.before_activation else {}),
             **{name: getattr(self, name) for name in self.compared},
         }

@@ -35,10 +35,11 @@ def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, An
             continue
         if fields is None:
             fields = _fields(attempt.payload)
-        if name not in fields:
+        key = name.partition(".")[0]
+        if key not in fields:
             known = ", ".join(sorted(fields)) or "no keys"
-            raise NotBindable(f"the payload has no {name!r}, which the SQL needs as :{name} (it has {known})")
-        found[name] = fit(name, fields[name])
+            raise NotBindable(f"the payload has no {key!r}, which the SQL needs as :{name} (it has {known})")
+        found[name] = fit(name, _field(fields, name))
     return found
 
 
@@ -47,11 +48,27 @@ def columns_of(names: Sequence[str], attempts: Sequence[Attempt]) -> list[list[A
     try:
         fields = [parse(each.payload) for each in attempts] if set(names) - _BUILT_IN.keys() else []
         return [
-            list(map(attrgetter(_BUILT_IN[name]), attempts)) if name in _BUILT_IN else [each[name] for each in fields]
+            list(map(attrgetter(_BUILT_IN[name]), attempts)) if name in _BUILT_IN else _column(fields, name)
             for name in names
         ]
     except (InvalidValue, KeyError, TypeError) as error:
         raise NotBindable("a payload is not an object with every parameter") from error
+
+
+def _column(payloads: list[Any], name: str) -> list[Any]:
+    return [_field(each, name) for each in payloads] if "." in name else [each[name] for each in payloads]
+
+
+def _field(fields: dict[str, Any], name: str) -> Any:
+    """The value at a dotted name. Below the first key a missing one gives None, as with SQL's own JSON operators."""
+    key, *steps = name.split(".")
+    value = fields[key]
+    for step in steps:
+        if isinstance(value, list) and step.isdecimal() and int(step) < len(value):
+            value = value[int(step)]
+        else:
+            value = value.get(step) if isinstance(value, dict) else None
+    return value
 
 
 def _fields(payload: bytes) -> dict[str, Any]:

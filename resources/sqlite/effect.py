@@ -26,6 +26,10 @@ _FIRST_WORD = re.compile(r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*([A-Za-z]+)", re.DO
 _WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 _WRITTEN = "fencepost_written"
 _END = re.compile(r";(?:\s|;|--[^\n'\"]*+)*\Z")
+_PARAMETERS = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/|(:\w+(?:\.\w+)+)""", re.DOTALL)
+"""Matches a dotted parameter, in its group, and whatever could hide one."""
+_DOT = "\N{MODIFIER LETTER GLOTTAL STOP}"
+"""Stands for the dots in a parameter's name, where SQLite accepts only letters."""
 _ROWS = [b'{"rows":%d}' % count for count in range(16)]
 
 
@@ -50,7 +54,10 @@ class Statement:
     def __init__(self, resource: str, effect: str, sql: str, warned: set[tuple[str, str]] | None = None) -> None:
         self.resource = resource
         self.effect = effect
-        self.sql = sql.removeprefix("\ufeff")
+        self._source = sql.removeprefix("\ufeff")
+        self.sql = _PARAMETERS.sub(lambda found: found[0].replace(".", _DOT) if found[1] else found[0], self._source)
+        self._fields: list[str] = []
+        """The names of the parameters as the user wrote them."""
         self._names: list[str] | None = None
         self._showing_rows = ""
         """The statement extended to return the rows that it writes, if it can be."""
@@ -89,6 +96,7 @@ class Statement:
         finally:
             connection.set_authorizer(None)
         self._names = list(names)
+        self._fields = [name.replace(_DOT, ".") for name in names]
         self.tables = frozenset(authorizer.written)
         # Foreign keys are checked at the end of a statement, where a later attempt's row could satisfy them.
         (foreign_keys,) = connection.execute("PRAGMA foreign_keys").fetchone()
@@ -103,19 +111,19 @@ class Statement:
         self._text.watch(connection, authorizer.target if self._showing_rows else "", self._names)
 
     def _error(self, why: str) -> ConfigurationError:
-        return unusable(self.resource, self.effect, "SQL is", why, self.sql.strip())
+        return unusable(self.resource, self.effect, "SQL is", why.replace(_DOT, "."), self._source.strip())
 
     def bind(self, attempt: Attempt) -> dict[str, Any]:
         """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""
         if self._names is None:
             raise AssertionError("bind before check")
-        return parameters_of(self._names, attempt, fit)
+        return dict(zip(self._names, parameters_of(self._fields, attempt, fit).values(), strict=True))
 
     def bind_all(self, attempts: Sequence[Attempt]) -> list[tuple[Any, ...]]:
         """A row of parameters for each attempt. Raises :class:`NotBindable` if any must be executed on its own."""
         if not self._names:
             return [()] * len(attempts)
-        columns = list(map(fit_column, self._names, columns_of(self._names, attempts)))
+        columns = list(map(fit_column, self._fields, columns_of(self._fields, attempts)))
         if any(map(self._text.needs_rows_for_any, self._names, columns)):
             raise NotBindable("a string may go to a numeric column")
         return list(zip(*columns, strict=True))
@@ -136,7 +144,7 @@ class Statement:
             columns, written = columns[:start], columns[start:]
             for name, value in parameters.items():
                 for row in rows if is_long_number(value) else ():
-                    check_stored(name, value, row[start:])
+                    check_stored(name.replace(_DOT, "."), value, row[start:])
             if rows:
                 self._text.inspect(parameters, written, rows[0][start:])
             if not columns:

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, Generic, Protocol, TypeVar, get_type_hints, overload
 
 import msgspec
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import CommandInvalid, ConfigurationError
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext, Retryable
+from ...raft.outbox.codec import OnEnd
 from ...raft.values import InvalidValue, dumps, encode, plain, typed_decoder
+from ...resources.common.on_end import parse_states
 from ...resources.python.adapter import Handler
 
 P = TypeVar("P")
@@ -33,6 +37,7 @@ class Effect(Generic[P, R]):
         retry: RetryPolicy | None = None,
         timeout_s: float | None = None,
         query: Callable[[EffectContext, P], Any] | None = None,
+        on_end: Effect[Any, Any] | OnEnd | None = None,
     ) -> None:
         """``function`` is None for a declared effect. Raises :class:`ConfigurationError` for non-JSON types."""
         self.name = name
@@ -41,6 +46,7 @@ class Effect(Generic[P, R]):
         self.result = result
         self.retry = retry
         self.timeout_s = timeout_s
+        self.on_end = None if on_end is None else _checked_on_end(name, on_end)
         self._function = function
         self._query = query
         try:
@@ -117,7 +123,9 @@ class Effect(Generic[P, R]):
 
     def described(self) -> dict[str, Any]:
         """The definition that nodes compare."""
-        described = {"payload": _name_of(self.payload), "result": _name_of(self.result)}
+        described: dict[str, Any] = {"payload": _name_of(self.payload), "result": _name_of(self.result)}
+        if self.on_end is not None:
+            described["on_end"] = self.on_end
         return described if self._query is None else {**described, "query": True}
 
 
@@ -129,6 +137,34 @@ class Definer(Protocol[P]):
 
     @overload
     def __call__(self, function: Callable[[EffectContext, P], R], /) -> Effect[P, R]: ...
+
+
+@dataclass(frozen=True, kw_only=True)
+class Ending:
+    """The payload of a follow-up: how a command ended. ``request`` is that command's payload, as JSON values.
+
+    ``omitted`` names ``request`` or ``result`` if it was replaced by None to keep the payload within its size limit.
+    """
+
+    command_id: str
+    resource: str
+    effect: str
+    state: CommandState
+    result: Any = None
+    error: str | None = None
+    request: Any = None
+    omitted: tuple[str, ...] = ()
+
+
+def _checked_on_end(name: str, on_end: object) -> OnEnd:
+    if isinstance(on_end, Effect):
+        return OnEnd(on_end.resource, on_end.name)
+    if not isinstance(on_end, OnEnd) or not all(isinstance(each, str) for each in on_end[:2]):
+        raise ConfigurationError(f"effect {name!r}: on_end must be an effect, or an OnEnd with the names of one")
+    try:
+        return on_end._replace(states=parse_states(on_end.states))
+    except ValueError as error:
+        raise ConfigurationError(f"effect {name!r}: the states of on_end: {error}") from error
 
 
 def result_type_of(function: Callable[..., Any], effect: str) -> Any:

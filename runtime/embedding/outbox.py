@@ -12,7 +12,7 @@ from uuid import UUID
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext
-from ...raft.outbox.codec import Command, check_command
+from ...raft.outbox.codec import Command, OnEnd, check_command
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns, moment_ns
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
@@ -155,6 +155,7 @@ class Outbox:
         payload: type[P],
         retry: Retry | None = None,
         query: Callable[[EffectContext, P], Any] | None = None,
+        on_end: Effect[Any, Any] | OnEnd | None = None,
         timeout_s: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Definer[P]:
@@ -166,6 +167,8 @@ class Outbox:
 
         ``query`` settles a command that would otherwise be in doubt. It takes the handler's arguments and returns the
         result if the effect was applied, False if it was not, and None if it cannot tell.
+
+        ``on_end`` is the effect that receives an :class:`Ending` whenever a command of this effect ends.
 
         Raises :class:`ConfigurationError`.
         """
@@ -186,6 +189,7 @@ class Outbox:
                 retry=None if retry is None else retry.policy(),
                 timeout_s=either(timeout_s, timeout),
                 query=query,
+                on_end=on_end,
             )
             self._add(effect)
             return effect
@@ -193,22 +197,44 @@ class Outbox:
         return cast(Definer[P], define)
 
     @overload
-    def declare(self, name: str, *, resource: str, payload: type[P], retry: Retry | None = ...) -> Effect[P, Any]: ...
+    def declare(
+        self,
+        name: str,
+        *,
+        resource: str,
+        payload: type[P],
+        retry: Retry | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | None = ...,
+    ) -> Effect[P, Any]: ...
 
     @overload
     def declare(
-        self, name: str, *, resource: str, payload: type[P], result: type[R], retry: Retry | None = ...
+        self,
+        name: str,
+        *,
+        resource: str,
+        payload: type[P],
+        result: type[R],
+        retry: Retry | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | None = ...,
     ) -> Effect[P, R]: ...
 
     def declare(
-        self, name: str, *, resource: str, payload: type[P], result: Any = Any, retry: Retry | None = None
+        self,
+        name: str,
+        *,
+        resource: str,
+        payload: type[P],
+        result: Any = Any,
+        retry: Retry | None = None,
+        on_end: Effect[Any, Any] | OnEnd | None = None,
     ) -> Effect[P, Any]:
         """Declare the types of an effect that its resource implements, such as SQL in the configuration file.
 
-        ``retry`` replaces the resource's policy for this effect.
+        ``retry`` replaces the resource's policy for this effect, and ``on_end`` its follow-up.
         """
         own = None if retry is None else retry.policy()
-        effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own)
+        effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own, on_end=on_end)
         self._add(effect)
         return effect
 
@@ -313,6 +339,12 @@ class Outbox:
             resources=self._resources(configuration.cluster.id),
             retry_policies=self._retry_policies(configuration),
             activation_policies={name: each.activation_policy() for name, each in self._attached.items()},
+            on_end={
+                (resource, name): effect.on_end
+                for resource, effects in self._effects.items()
+                for name, effect in effects.items()
+                if effect.on_end is not None
+            },
             runtime=self._runtime,
             definitions=self._described(),
         )

@@ -20,7 +20,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 __version__ = "0.3.0"
 
 if TYPE_CHECKING:
-    from .raft.api.commands import CommandDetail, CommandSummary, Transition
+    from .raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, Transition
     from .raft.api.members import Member, Membership
     from .raft.api.status import Status
     from .raft.coordination.token import ScopeToken
@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from .raft.core.level import LevelTooLow, UpgradeRefused
     from .raft.core.token import FencingToken
     from .raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
+    from .raft.outbox.codec import OnEnd
     from .raft.ports import (
         Answer,
         Answered,
@@ -86,7 +87,7 @@ if TYPE_CHECKING:
     from .resources.python.adapter import PythonEffect, PythonResource
     from .runtime.embedding.codec import Codec
     from .runtime.embedding.definitions import Retry
-    from .runtime.embedding.effects import Effect
+    from .runtime.embedding.effects import Effect, Ending
     from .runtime.embedding.envelope import ProposalRetention, Retention
     from .runtime.embedding.handle import Handle
     from .runtime.embedding.machine import StateMachine
@@ -133,11 +134,13 @@ __all__ = [
     "DuplicateGeneration",
     "Effect",
     "EffectContext",
+    "Ending",
     "ExactNumber",
     "Fence",
     "FenceError",
     "FencepostError",
     "FencingToken",
+    "FollowUpLink",
     "Found",
     "Guarantee",
     "Handle",
@@ -161,6 +164,7 @@ __all__ = [
     "NotCaughtUp",
     "NotFound",
     "NotLeader",
+    "OnEnd",
     "OperationIdExpired",
     "OperationIdReused",
     "Outbox",
@@ -221,6 +225,9 @@ _HOMES = {
     "Committed": "runtime.embedding.values",
     "Credentials": "transport.tls.credentials",
     "Effect": "runtime.embedding.effects",
+    "Ending": "runtime.embedding.effects",
+    "FollowUpLink": "raft.api.commands",
+    "OnEnd": "raft.outbox.codec",
     "EffectContext": "raft.handlers",
     "ExactNumber": "raft.values",
     "Fence": "raft.ports",

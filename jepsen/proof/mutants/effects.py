@@ -88,7 +88,7 @@ MUTANTS = (
     _mutant(
         "a deadline is looked at by nobody",
         Deadlines._expire,
-        "elif operation.state in _FREE:",
+        "elif operation.state in _FREE and operation.resource not in blocked:",
         "elif False:",
     ),
     _mutant("a paused resource is sent more commands", Dispatcher.paused.fget, "return ", "return False and "),  # type: ignore[attr-defined]

@@ -13,7 +13,7 @@ from ...api.commands import CancelCommand, CommandRequest, Decision, DiscardComm
 from ...api.method import Reply, Token, serves
 from ...api.resources import Claimed, ClaimResource
 from ...core.entry import Entry, EntryKind
-from ...core.errors import CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
+from ...core.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...core.token import FencingToken
 from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, check_note, encode
 from ...outbox.machine import OutboxMachine
@@ -34,6 +34,8 @@ class Tenure(Protocol):
 
     @property
     def token(self) -> FencingToken: ...
+
+    def check_may_end(self, operation: Operation) -> None: ...
 
     def hold(self, operation: Operation) -> None: ...
 
@@ -162,8 +164,11 @@ class CommandCalls:
         operation_id, note = request.id, request.note
         check_note(note)
         operation = self.machine.operations.get(operation_id)
+        if operation is None and operation_id in self.machine.follow_ups:
+            raise Busy(f"follow-up {operation_id!r} has no log index yet: nothing was done", next_step="retry")
         if operation is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
+        tenure.check_may_end(operation)
         return tenure, operation, note
 
     def _call(self, request: CommandRequest, reply: Reply[Any], operation: Operation, word: str) -> PendingCall:

@@ -16,6 +16,7 @@ from ...api.commands import (
     CommandDetail,
     CommandPage,
     CommandSummary,
+    FollowUpLink,
     GetCommand,
     ListCommands,
     Transition,
@@ -27,9 +28,10 @@ from ...core.errors import NotFound, NotLeader
 from ...core.events import Role
 from ...core.progress import Progress, ProgressState
 from ...core.token import FencingToken
+from ...outbox.follow_ups import find_command, follow_ups_of, origin_of
 from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
-from ...outbox.operation import TERMINAL, Operation
+from ...outbox.operation import TERMINAL, Operation, OperationState
 from ...outbox.uncertainty import incarnation_start, may_have_been_applied
 from ...values import json_or_text
 from ..loop import RaftLoop
@@ -185,7 +187,7 @@ class NodeQueries:
     @serves(GetCommand)
     def command_get(self, request: GetCommand) -> CommandDetail:
         operation_id = request.id
-        operation = self.machine.operations.get(operation_id)
+        operation = find_command(self.machine, operation_id)
         confirmed = request.consistency is not Consistency.STALE
         if operation is None and not confirmed and not self._knows_every_command():
             # "Not found" may make the caller resubmit under a new id, so it must be certain. A follower,
@@ -213,6 +215,11 @@ class NodeQueries:
             history=[
                 Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note)
                 for row in operation.history
+            ],
+            follows=origin_of(operation),
+            follow_ups=[
+                FollowUpLink(each.operation_id, OperationState(row.state), each.resource, each.effect, each.state)
+                for row, each in follow_ups_of(self.machine, operation)
             ],
         )
 

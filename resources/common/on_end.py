@@ -1,0 +1,49 @@
+"""The ``on_end`` setting of an effect, and the check of a whole set of them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ...raft.outbox.codec import ENDINGS, OnEnd, OnEndByEffect
+from .settings import TEXT, Kind, did_you_mean, setting, show
+
+
+def parse_states(value: Any, _folder: Path = Path()) -> tuple[str, ...]:
+    """The given endings, in a fixed order. Raises ValueError."""
+    if not isinstance(value, list | tuple | set | frozenset) or not value:
+        raise ValueError(f'{show(value)} is not a list of states such as ["succeeded", "failed"]')
+    for state in value:
+        if state not in ENDINGS:
+            raise ValueError(f"{show(state)} is not one of {', '.join(ENDINGS)}{did_you_mean(str(state), ENDINGS)}")
+    return tuple(state for state in ENDINGS if state in value)
+
+
+@dataclass(frozen=True, kw_only=True)
+class OnEndSettings:
+    resource: str = setting("resource", TEXT, "the resource that receives the follow-up")
+    effect: str = setting("effect", TEXT, "the effect of that resource that receives the follow-up")
+    states: tuple[str, ...] = setting(
+        "states", Kind("list of states", parse_states, text=False), "the endings to report", default=ENDINGS
+    )
+
+    def definition(self) -> OnEnd:
+        return OnEnd(self.resource, self.effect, self.states)
+
+
+def on_end_problems(on_end: OnEndByEffect, effects: Mapping[str, Collection[str]]) -> Iterator[str]:
+    """Unknown targets and cycles, one line each. ``effects`` has the effects of every resource."""
+    for start, (resource, effect, _) in on_end.items():
+        key = "resources.{}.effects.{}.on_end".format(*start)
+        if resource not in effects:
+            yield f"{key}: there is no resource {resource!r}{did_you_mean(resource, effects)}"
+        elif effect not in effects[resource]:
+            yield f"{key}: resource {resource!r} has no effect {effect!r}{did_you_mean(effect, effects[resource])}"
+        path, step = [start], (resource, effect)
+        while step in on_end and step not in path:
+            path.append(step)
+            step = on_end[step].resource, on_end[step].effect
+        if step == start == min(path):
+            yield f"{key}: follow-ups would never end: {' -> '.join('.'.join(each) for each in [*path, start])}"

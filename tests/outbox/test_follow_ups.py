@@ -1,0 +1,145 @@
+"""The state machine's rules for follow-up commands."""
+
+import json
+
+import pytest
+
+from fencepost import CommandInvalid, OnEnd
+from fencepost.raft.outbox import codec
+from fencepost.raft.outbox.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
+from fencepost.raft.outbox.follow_ups import find_command, follow_ups_of, origin_of
+from fencepost.raft.outbox.machine import OutboxMachine
+from fencepost.raft.outbox.transitions import Finding, Verdict
+from fencepost.raft.values import DEPTH_MAX, parse
+
+from .script import RESOURCE, Script
+
+
+def script_with(states=codec.ENDINGS, incarnation=1):
+    script = Script()
+    script.machine.level_raised(3, 0)
+    script.write(Definitions(incarnation, [(RESOURCE, "credit", OnEnd("shop", "settle", states))]))
+    script.activate(1, guarantee="naked")
+    return script
+
+
+def end(script, name="a", verdict=Verdict.SUCCEEDED, payload=b"{}", **outcome):
+    operation = script.submit(name, payload)
+    script.dispatch((operation, 1))
+    script.outcome(operation, 1, verdict, **outcome)
+    return operation
+
+
+def enqueue(script):
+    return [script.write(Enqueue()).operation for _ in range(len(script.machine.follow_ups))]
+
+
+def test_a_follow_up_exists_from_the_entry_of_its_ending():
+    script = script_with()
+    command = end(script, payload=b'{"cents":0.10000000000000000001}', result=b'{"id":7}')
+    [(_, waiting)] = follow_ups_of(script.machine, command)
+    assert (waiting.index, waiting.resource, waiting.effect, waiting.lane) == (0, "shop", "settle", "")
+    assert waiting.payload == (
+        b'{"command_id":"a","effect":"credit","error":null,"request":{"cents":0.10000000000000000001},'
+        b'"resource":"ledger","result":{"id":7},"state":"succeeded"}'
+    )
+    [placed] = enqueue(script)
+    assert (placed.operation_id, placed.index, origin_of(placed)) == (waiting.operation_id, script.index, "a")
+    assert script.write(Enqueue()) is None
+
+
+def test_one_entry_that_ends_many_commands_gives_distinct_indexes():
+    script = script_with()
+    commands = [script.submit(name) for name in ("é" * 128, "b", "c")]
+    script.dispatch(*[(each, 1) for each in commands])
+    script.write(Outcome(RESOURCE, script.token, [OutcomeRow(each.index, 1, 0, b"1", "", 0) for each in commands]))
+    ended = script.index
+    placed = [(origin_of(each), each.index - ended) for each in enqueue(script)]
+    assert placed == [("é" * 128, 1), ("b", 2), ("c", 3)]
+
+
+def test_the_endings_of_one_command_share_a_lane():
+    script = script_with()
+    command = end(script, verdict=Verdict.IN_DOUBT, error="no answer")
+    script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
+    script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))  # It stays dead: no ending.
+    script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
+    placed = enqueue(script)
+    assert [json.loads(each.payload)["state"] for each in placed] == ["in-doubt", "dead", "succeeded"]
+    assert {each.lane for each in placed} == {"on-end-a"}
+    assert [each for _, each in follow_ups_of(script.machine, command)] == placed
+
+
+def test_only_the_chosen_states_have_follow_ups():
+    script = script_with(("failed", "cancelled"))
+    end(script, "succeeds")
+    end(script, "dies", Verdict.DEAD, error="503")
+    script.write(Discard("dies", ""))
+    script.submit("unwanted")
+    script.write(Cancel("unwanted", script.token, False, ""))
+    assert [(each.command_id, each.state) for each in script.machine.follow_ups.values()] == [
+        ("dies", "failed"),
+        ("unwanted", "cancelled"),
+    ]
+
+
+def test_the_same_ending_has_another_id_after_a_restore():
+    ids = set()
+    for incarnation in (1, 2):
+        script = script_with(incarnation=incarnation)
+        command = end(script)
+        ids |= set(script.machine.follow_ups)
+        script.write(Definitions(3, []))
+        assert len(list(follow_ups_of(script.machine, command))) == 1
+    assert len(ids) == 2
+
+
+def test_a_client_cannot_take_the_id_of_a_follow_up():
+    script = script_with()
+    end(script)
+    [taken] = script.machine.follow_ups
+    command = Command(taken, "shop", "settle", "", b"{}")
+    with pytest.raises(CommandInvalid, match="reserved"):
+        codec.decode_submission(codec.encode(command))
+    codec.check_command(command._replace(operation_id=f"{taken}-receipt"))
+    script.write(command)  # As a leader of an earlier version would have.
+    assert json.loads(enqueue(script)[0].payload)["command_id"] == "a"
+
+
+LARGE = b'"%b"' % (b"x" * (codec.PAYLOAD_BYTES_MAX - 2))
+DEEP = b"[" * DEPTH_MAX + b"]" * DEPTH_MAX
+
+
+@pytest.mark.parametrize(
+    ("payload", "result", "expected"),
+    [
+        (LARGE, b"1", (None, 1, ["request"])),
+        (b"1", LARGE, (1, None, ["result"])),
+        (LARGE, LARGE, (None, None, ["request", "result"])),
+        (b"1,2", b"", ("1,2", None, None)),
+        (b"\xff", b"null", ("\\xff", None, None)),
+        (DEEP, b"1", (DEEP.decode(), 1, None)),
+    ],
+    ids=["large request", "large result", "both large", "text", "bytes", "deep"],
+)
+def test_any_request_and_result_give_a_valid_payload(payload, result, expected):
+    script = script_with()
+    end(script, payload=payload, result=result)
+    [follow_up] = enqueue(script)
+    fields = parse(follow_up.payload)
+    assert (fields["request"], fields["result"], fields.get("omitted")) == expected
+    assert len(follow_up.payload) <= codec.PAYLOAD_BYTES_MAX
+
+
+def test_a_snapshot_keeps_definitions_and_waiting_follow_ups():
+    script = script_with()
+    end(script, "a")
+    end(script, "b")
+    before, snapshot = script.machine.state_digest(), script.machine.snapshot()
+    ids = [each.operation_id for each in enqueue(script)]
+    copy = OutboxMachine()
+    copy.restore(snapshot)
+    assert (copy.state_digest(), origin_of(find_command(copy, ids[1]))) == (before, "b")
+    end(script, "c")
+    copy.apply_batch([each for each in script.entries if each.index > copy.last_applied])
+    assert copy.state_hash() == script.machine.state_hash()
