@@ -59,8 +59,13 @@ _RESOURCE_EXAMPLE = """
     help=f"Require TLS, serve HTTPS on the port {HTTP_PORT_OFFSET} above, and write a development authority with "
     "certificates for the nodes and an administrator into DIR/tls.",
 )
-def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None, tls: bool) -> None:
-    addresses = parse_nodes(nodes, tls=tls)
+@click.option(
+    "--http", is_flag=True, help=f"Serve the status page, HTTP API and metrics on the port {HTTP_PORT_OFFSET} above."
+)
+def init(
+    session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None, tls: bool, http: bool
+) -> None:
+    addresses = parse_nodes(nodes, tls=tls, http=http)
     try:
         cluster = parse_name(cluster_id) if cluster_id is not None else f"c-{uuid.uuid4().hex[:12]}"
     except ValueError as error:
@@ -70,7 +75,7 @@ def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resour
     if tls and insecure:
         raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
     files = write_cluster(
-        out, addresses, cluster_id=cluster, definitions=definitions, tls=tls, http=tls, insecure=insecure
+        out, addresses, cluster_id=cluster, definitions=definitions, tls=tls, http=tls or http, insecure=insecure
     )
     for warning in exposure_warnings(() if tls or insecure else addresses.values()):
         session.render.warning(f"{warning} (cluster init --tls or --insecure)")
@@ -88,10 +93,14 @@ def init(session: Session, nodes: str, out: Path, cluster_id: str | None, resour
         "Then:" if out == Path() else f"Then, in {out}:",
         "  fencepost status",
     ]
+    if tls or http:
+        scheme = "https" if tls else "http"
+        body["pages"] = [f"{scheme}://{client_address(peer, HTTP_PORT_OFFSET)}/" for peer in addresses.values()]
+        lines.append(f"The status page is at {body['pages'][0]}")
     session.render.show_text("ClusterInit", body, lines)
 
 
-def parse_nodes(text: str, *, tls: bool = False) -> dict[str, str]:
+def parse_nodes(text: str, *, tls: bool = False, http: bool = False) -> dict[str, str]:
     """``{id: peer address}`` in the order given. Raises UsageProblem that lists every problem."""
     found: dict[str, str] = {}
     problems: list[str] = []
@@ -108,7 +117,7 @@ def parse_nodes(text: str, *, tls: bool = False) -> dict[str, str]:
                 raise ValueError("--tls needs that name for its own files")
             if is_wildcard(address):
                 raise ValueError("the other nodes cannot dial that; give the address at which they reach this one")
-            offsets = (CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET) if tls else (CLIENT_PORT_OFFSET,)
+            offsets = (CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET) if tls or http else (CLIENT_PORT_OFFSET,)
             for each in (parse_address(address), *(client_address(address, offset) for offset in offsets)):
                 if each in used:
                     raise ValueError(f"{each} is already an address of {used[each]}")

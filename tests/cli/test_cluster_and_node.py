@@ -11,6 +11,7 @@ import pytest
 import fencepost.runtime.process
 from fencepost.raft.core.errors import StorageFull
 from fencepost.runtime.config import NodeConfiguration
+from fencepost.runtime.config_file import load
 from fencepost.storage.identity import DataDirectory
 from fencepost.transport.client.settings import resolve
 
@@ -105,6 +106,14 @@ def test_cluster_init_refuses_an_address_that_nobody_can_dial(tmp_path: Path, ho
     result = run("cluster", "init", "--nodes", f"n1={host}:7001", "--out", str(tmp_path / "out"))
     assert result.exit_code == 2
     assert f"n1={host}:7001: the other nodes cannot dial that" in result.stderr
+
+
+def test_cluster_init_http_serves_the_page_without_tls(tmp_path: Path) -> None:
+    init = ("cluster", "init", "--http", "--out", str(tmp_path), "--nodes")
+    assert "127.0.0.1:7201 is already an address of n1" in run(*init, "n1=127.0.0.1:7001,n2=127.0.0.1:7201").stderr
+    assert "http://127.0.0.1:7201/" in run(*init, "n1=127.0.0.1:7001,n2=127.0.0.1:7002").stdout
+    configuration = load(tmp_path / "n2.toml")
+    assert (configuration.node.http, configuration.tls.enabled) == ("127.0.0.1:7202", False)
 
 
 def test_cluster_init_names_each_bad_node(tmp_path: Path) -> None:
