@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from .core.errors import FencepostError, Outcome
@@ -71,6 +71,8 @@ class EffectContext:
     """Identifies the executing leader. One token from two holders is a DUPLICATE_GENERATION error."""
     cluster_id: str = ""
     """The cluster that issued the token. Tokens of different clusters are not comparable."""
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """The strings that were submitted with the command, including its ``traceparent`` if it has one."""
 
 
 @dataclass(frozen=True, slots=True)

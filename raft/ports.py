@@ -5,13 +5,14 @@ Each has one conformance suite in ``tests/``, run against both the fake and the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeGuard, runtime_checkable
 
 from .core.command_state import CommandState
 from .core.errors import FencepostError, StorageError
 from .core.token import FencingToken
+from .metadata import NO_METADATA, CarriesMetadata
 from .values import json_or_text
 
 if TYPE_CHECKING:  # Clients import this module too, and should not wait for the core.
@@ -272,6 +273,19 @@ class Attempt(NamedTuple):
     """The attempt number, starting at 1."""
     age_ns: int = 0
     """Cluster time since the first attempt (after a redrive, if any); 0 if no earlier attempt can have been applied."""
+
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """The command's metadata. It is not an item of the tuple."""
+        return NO_METADATA
+
+
+class AttemptWithMetadata(CarriesMetadata, Attempt):  # type: ignore[misc]  # both define _replace
+    @classmethod
+    def of(cls, fields: Iterable[Any], metadata: Mapping[str, str]) -> Attempt:
+        attempt = tuple.__new__(cls, fields)
+        attempt.metadata = dict(metadata)  # A copy, because a resource must not be able to change replicated state.
+        return attempt
 
 
 class AttemptStatus(IntEnum):

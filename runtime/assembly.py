@@ -327,7 +327,13 @@ class AssembledNode:
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),
         )
-        return ClientService(loop=loop, machine=self.machine, leader_address=address, handlers=handlers)
+        return ClientService(
+            loop=loop,
+            machine=self.machine,
+            leader_address=address,
+            require_level=self.levels.require,
+            handlers=handlers,
+        )
 
     def _addresses(self) -> dict[str, str]:
         """Where each member is: the address on record, unless it is connected at another."""

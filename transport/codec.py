@@ -101,7 +101,7 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """Accepts a :class:`Hello`, with the same fields. Clients get only those without a default."""
+    """Accepts a :class:`Hello`, with the same fields. Clients get ``supported_level`` and those without a default."""
 
     version: int
     cluster_id: str

@@ -110,7 +110,6 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         state_digests=True,
         clocks=True,
         peer_address=local.peer_address,
-        supported_level=SUPPORTED_LEVEL,
         level=level,
         level_needs=FIRST_VERSIONS[level],
     )
@@ -118,7 +117,13 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
 
 def welcome_to_client(local: LocalNode) -> Welcome:
     return Welcome(
-        CLIENT_VERSION, local.cluster_id, local.incarnation, local.node_id, local.instance_id, local.client_address
+        CLIENT_VERSION,
+        local.cluster_id,
+        local.incarnation,
+        local.node_id,
+        local.instance_id,
+        local.client_address,
+        supported_level=SUPPORTED_LEVEL,
     )
 
 

@@ -72,6 +72,7 @@ class CommandDetail(CommandSummary, kw_only=True):
     waiting_reason: str
     explanation: str = ""
     """Why it is unfinished and when it is tried next. `waiting_reason` has only reasons outside the queue."""
+    metadata: dict[str, str] = {}
     history: list[Transition]
     follows: str | None = None
     follow_ups: list[FollowUpLink] = []

@@ -13,7 +13,7 @@ from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.codec import TIME_NS_MAX, OutcomeRow
 from ..outbox.operation import Operation
-from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found
+from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
 
 OUTCOME_BYTES_MAX = 1 << 20
 """Result and error bytes per outcome entry, so that it fits in a frame. A larger row is sent alone."""
@@ -63,7 +63,7 @@ def attempt_of(operation: Operation, number: int, age_ns: int = 0) -> Attempt:
         number,
         age_ns,
     )
-    return new_tuple(Attempt, fields)
+    return AttemptWithMetadata.of(fields, operation.metadata) if operation.metadata else new_tuple(Attempt, fields)
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:

@@ -7,16 +7,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from operator import itemgetter
 from typing import Any
 from weakref import WeakSet
 
 from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
-from ..core.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, StorageError
+from ..core.errors import CommandInvalid, FencepostError, NotLeader, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
+from ..core.level import LevelTooLow
+from ..metadata import METADATA_LEVEL, without_trace
 from ..outbox.changes import Changes
-from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission
+from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
 from ..outbox.listing import operations_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
@@ -59,11 +62,13 @@ class ClientService(LoopObserver):
         loop: RaftLoop,
         machine: OutboxMachine,
         leader_address: Callable[[str], str],
+        require_level: Callable[[str, int], None],
         handlers: Iterable[object],
     ) -> None:
         """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
         self._loop = loop
         self._machine = machine
+        self._require_level = require_level
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
         self.router = CallRouter(self.reads, handlers, WorkQueue(loop))
@@ -112,6 +117,7 @@ class ClientService(LoopObserver):
         data: list[bytes] = []
         resident, archive = self._machine.by_id.get, self._machine.archive
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
+        low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
         for request_id, wait, body in requests:
             key = (connection, request_id, wait)
             operation = None
@@ -130,7 +136,12 @@ class ClientService(LoopObserver):
                     # "Dead" means not applied, yet a redrive can change it. So only the log may give that answer.
                     same = operation.is_command(command)
                     self._answer_submission(key, SubmitResult(operation, same, not same))
-                elif len(body) > entry_bytes_max:  # The core would refuse the whole batch.
+                    continue
+                if (low_level or len(body) > entry_bytes_max) and command.metadata:
+                    if low_level and not self._check_level(command):
+                        level_unknown = True
+                    body = encode(with_metadata(command, without_trace(command.metadata)))
+                if len(body) > entry_bytes_max:  # The core would refuse the whole batch.
                     self.refused([key], "TOO_LARGE", "")
                 else:
                     keys.append(key)
@@ -139,13 +150,26 @@ class ClientService(LoopObserver):
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
                 self._failed(key, error, committed=operation is not None)
-        if keys and self.draining:
+        if keys and (self.draining or level_unknown):  # The whole frame is retried, so that lanes keep their order.
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys and sum(map(len, self._machine.pending.values())) >= PENDING_MAX:
             self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"{PENDING_MAX} commands wait for their outcome")
         elif keys:
             self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
         self._turn_or_flush()
+
+    def _check_level(self, command: Command) -> bool:
+        """For a command with metadata, while the applied state is below its feature level.
+
+        Returns whether it may be appended without its trace context, and False if this node cannot tell yet. Raises
+        :class:`LevelTooLow` if it has other metadata.
+        """
+        if not without_trace(command.metadata):
+            raft = self._loop.raft
+            return raft.role is not _LEADER or self._loop.applier.last_applied >= raft.term_start_index
+        with suppress(NotLeader):
+            self._require_level("metadata", METADATA_LEVEL)
+        return False
 
     def _repeat(self, connection: Connection, request: SubmitRequest) -> None:
         def look_up() -> None:
@@ -202,9 +226,14 @@ class ClientService(LoopObserver):
             self._turn_or_flush()
 
     def refusal(self, command: Command) -> FencepostError | None:
-        """The error with which the applied state would refuse this command's id."""
+        """The error with which the applied state would refuse this command."""
         known = self._machine.operations.get(command.operation_id)
         if known is None:
+            if self._machine.level < METADATA_LEVEL and command.metadata:
+                try:
+                    self._check_level(command)
+                except LevelTooLow as error:
+                    return error
             return _expired(command.operation_id) if is_expired(self._machine, command.operation_id) else None
         if known.is_command(command):
             return None

@@ -17,7 +17,7 @@ import msgspec
 
 from ..core.contents import REPAIR_VOLUME, Volume
 from ..core.errors import StorageCorrupt
-from .operation import HistoryRow, Operation, OperationState
+from .operation import HistoryRow, Operation, OperationState, OperationWithMetadata, as_stored
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
@@ -48,7 +48,7 @@ _decode_head = msgspec.msgpack.Decoder(Head).decode
 _decode_body = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
 _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
-_decode_full = msgspec.msgpack.Decoder(Operation).decode
+_decode_full = msgspec.msgpack.Decoder(OperationWithMetadata).decode
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
 """Never equal for expanded operations, whose first row has their own index."""
 
@@ -82,7 +82,7 @@ def _pack(head: Head, records: list[Any]) -> bytes:
 def decode_operation(operation_id: str, index: int, run: Run, record: msgspec.Raw) -> Operation:
     rows = _decode_rows(run.rows)
     if not rows:
-        return _decode_full(record)
+        return as_stored(_decode_full(record))
     lane, payload, result = _decode_compact(record)
     return Operation(
         *(operation_id, run.resource, run.effect, lane, payload, b"", index, run.term, run.submitted_ns, run.state),

@@ -9,12 +9,14 @@ import hashlib
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from ..core.entry import new_tuple
 from ..core.errors import CommandInvalid, UnknownEntry
 from ..core.token import FencingToken
+from ..metadata import NO_METADATA, CarriesMetadata, add_trace, check_metadata, plain_metadata
 from ..values import UNPRINTABLE, InvalidValue, check_limits
 
 FORMAT_VERSION = 1
@@ -64,6 +66,30 @@ class Command(NamedTuple):
     """Cluster time, nanoseconds since the Unix epoch, before which no attempt begins; 0 for none."""
     deadline_ns: int = 0
     """Cluster time from which no attempt begins; 0 for none."""
+
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """Strings that travel with the command, but are not part of its identity."""
+        return NO_METADATA
+
+
+class CommandWithMetadata(CarriesMetadata, Command):  # type: ignore[misc]  # both define _replace
+    pass
+
+
+def with_metadata(command: Command, metadata: Mapping[str, str] | None) -> Command:
+    """The command with this metadata in place of its own."""
+    if metadata is command.metadata:
+        return command
+    copy: CommandWithMetadata = new_tuple(CommandWithMetadata, command)
+    if metadata is not None:
+        copy.metadata = metadata
+    return copy
+
+
+def with_trace(command: Command, trace: Mapping[str, str]) -> Command:
+    """The command with this trace context, unless it has its own or no room for it."""
+    return with_metadata(command, add_trace(command.metadata, trace)) if trace else command
 
 
 class DispatchRow(NamedTuple):
@@ -265,6 +291,12 @@ _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
 }
 SUBMIT_HEAD = _HEADS[SUBMIT]
 _SUBMIT_DECODER = _DECODERS[SUBMIT_HEAD]
+METADATA_HEAD = SUBMIT_HEAD + b"\x98"
+"""The start of a submission with metadata: an array of eight items."""
+# An empty map is invalid: it would pass for no metadata, yet nodes below feature level 3 could not decode the entry.
+_METADATA_DECODER = msgspec.msgpack.Decoder(
+    tuple[str, str, str, str, bytes, int, int, Annotated[dict[str, str], msgspec.Meta(min_length=1)]]
+)
 
 # Plain tuples decode in half the time of named ones, which matters when entries are applied.
 UNTIMED_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes])
@@ -279,6 +311,8 @@ def encode(entry: OutboxEntry) -> bytes:
     if isinstance(entry, Command):
         # Unpacking fails if Command gains a field, which therefore cannot be left out of the log by accident.
         operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = entry
+        if metadata := entry.metadata:
+            return SUBMIT_HEAD + _ENCODER.encode((*entry, plain_metadata(metadata)))
         if not not_before_ns and not deadline_ns:  # Omit unset times, so that older versions can read the entry.
             return SUBMIT_HEAD + _ENCODER.encode((operation_id, resource, effect, lane, payload))
         return SUBMIT_HEAD + _ENCODER.encode(entry)
@@ -299,10 +333,19 @@ def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
         version, kind = (*data[:2], "-", "-")[:2]
         raise unknown_entry(f"outbox entry of format {version} and type {kind}")
     try:
+        if decoder is _SUBMIT_DECODER and data[:3] == METADATA_HEAD:
+            return _decode_with_metadata(data)
         entry: OutboxEntry = decoder.decode(memoryview(data)[2:])
     except msgspec.DecodeError as error:
         raise UnknownEntry(f"outbox entry that cannot be decoded: {error}") from error
     return entry
+
+
+def _decode_with_metadata(data: bytes) -> Command:
+    fields = _METADATA_DECODER.decode(memoryview(data)[2:])
+    command: CommandWithMetadata = new_tuple(CommandWithMetadata, fields[:-1])
+    command.metadata = fields[-1]
+    return command
 
 
 def decode_submission(data: bytes) -> Command:
@@ -310,7 +353,11 @@ def decode_submission(data: bytes) -> Command:
     if data[:2] != SUBMIT_HEAD:
         raise CommandInvalid("not a submission of format 1")
     try:
-        command: Command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
+        if data[:3] == METADATA_HEAD:
+            command = _decode_with_metadata(data)
+            check_metadata(command.metadata)
+        else:
+            command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CommandInvalid(f"submission cannot be decoded: {error}") from error
     # The leader does not parse payloads: an invalid one that a client lets through fails at its resource.
@@ -321,6 +368,8 @@ def decode_submission(data: bytes) -> Command:
 def check_command(command: Command) -> None:
     """Raise :class:`CommandInvalid` unless the names, sizes (bytes of UTF-8) and payload are within their limits."""
     _check_sizes(command)
+    if (metadata := command.metadata) is not NO_METADATA:
+        check_metadata(metadata)
     try:
         check_limits(bytes(command.payload))
     except InvalidValue as error:
@@ -370,8 +419,8 @@ def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
 def digest(command: Command) -> bytes:
     """A 16-byte digest of a command's resource, effect, lane and payload.
 
-    Length prefixes make the input unambiguous. Times are excluded, so that a script with ``--not-before +10m`` can be
-    run again; the first submission's times apply.
+    Length prefixes make the input unambiguous. Times and metadata are excluded, so that a script with
+    ``--not-before +10m`` can be run again, also in a new trace; those of the first submission apply.
     """
     return digest_fields(command.resource, command.effect, command.lane, command.payload)
 

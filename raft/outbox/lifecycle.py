@@ -31,7 +31,7 @@ from .codec import (
     digest,
     unknown_entry,
 )
-from .operation import HistoryRow, Operation, OperationState
+from .operation import HistoryRow, Operation, OperationState, attach_metadata
 from .operation_id import id_bound
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
@@ -102,6 +102,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
     )
+    operation = attach_metadata(operation, command.metadata)
     state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))
     state.place_operation(operation)
     result: SubmitResult = new_tuple(SubmitResult, (operation, False, False))
@@ -109,7 +110,9 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
 
 
 def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[Any], due_ns: int) -> None:
-    """Apply the entries from ``len(results)`` on, as compact operations, while they submit new ids without times.
+    """Apply the entries from ``len(results)`` on, as compact operations, while they submit new ids without extras.
+
+    Commands with times or metadata are left to :func:`apply_command`.
 
     Stops after an entry of time ``due_ns`` or later. This is the hot path: ``place_operation`` is inlined.
     """

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import ClassVar, NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from ..core.command_state import CommandState
 from ..core.token import FencingToken
+from ..metadata import NO_METADATA
 from .codec import Command, digest_fields
 
 OperationState = CommandState
@@ -32,7 +35,7 @@ class HistoryRow(NamedTuple):
     note: str
 
 
-class Operation(Struct, array_like=True, eq=False, gc=False):
+class Operation(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fields=True):
     """Snapshots and blocks store these fields in this order. Nodes compare blocks, so a new field needs a new level.
 
     From feature level 2 an operation is *compact* for as long as it heads straight for a success at its first attempt:
@@ -74,6 +77,8 @@ class Operation(Struct, array_like=True, eq=False, gc=False):
     """Cluster time of the cancellation request, or 0."""
     unsure: bool = False
     """An unanswered attempt may have been applied, and later refusals cannot rule that out."""
+    metadata: ClassVar[Mapping[str, str]] = NO_METADATA
+    """A field only of :class:`OperationWithMetadata`, so other operations spend no memory or stored byte on it."""
 
     @property
     def digest(self) -> bytes:
@@ -93,3 +98,21 @@ class Operation(Struct, array_like=True, eq=False, gc=False):
         if self.stored_digest:
             return self.rows
         return [HistoryRow(self.index, self.submitted_ns, OperationState.COMMITTED, 0, None, ""), *self.rows]
+
+
+class OperationWithMetadata(Operation):
+    """From feature level 3. It is stored with one more item, and is never compact."""
+
+    metadata: dict[str, str] = {}  # type: ignore[misc]  # a class variable in the base
+
+
+def attach_metadata(operation: Operation, metadata: Mapping[str, str]) -> Operation:
+    """A new, expanded operation with this metadata. Call it before the operation enters the state and its digest."""
+    if not metadata:
+        return operation
+    return OperationWithMetadata(*astuple(operation), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
+
+
+def as_stored(operation: OperationWithMetadata) -> Operation:
+    """Undo the decoding of a plain operation as one with metadata, so that it is encoded as before."""
+    return operation if operation.metadata else Operation(*astuple(operation)[:-1])

@@ -16,7 +16,7 @@ from ..core.contents import Contents, Volume, VolumeName
 from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from .blocks import Block
 from .codec import Activation, OnEnd, Retention
-from .operation import FINAL, Operation
+from .operation import FINAL, Operation, OperationWithMetadata, as_stored
 from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import operation_terms, other_terms, sum_of
@@ -74,6 +74,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
 _ENCODER = msgspec.msgpack.Encoder()
 _HEAD_DECODER = msgspec.msgpack.Decoder(Head)
 _OPERATIONS_DECODER = msgspec.msgpack.Decoder(list[Operation])
+_WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[OperationWithMetadata])
 
 
 def head_of(state: OutboxState) -> Head:
@@ -265,9 +266,16 @@ def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
         forget_run(state)
 
 
+def _decode_operations(data: memoryview) -> list[Operation]:
+    try:
+        return _OPERATIONS_DECODER.decode(data)
+    except msgspec.ValidationError:  # Some have metadata, or the chunk is damaged and fails again.
+        return [as_stored(each) for each in _WITH_METADATA_DECODER.decode(data)]
+
+
 def _load_operations(state: OutboxState, chunk: bytes) -> None:
     try:
-        records = _OPERATIONS_DECODER.decode(memoryview(chunk)[1:])
+        records = _decode_operations(memoryview(chunk)[1:])
     except msgspec.DecodeError as error:
         raise _corrupt(f"operations that cannot be decoded: {error}") from error
     terms = 0

@@ -57,6 +57,8 @@ def submission_term(operation: Operation) -> int:
     """The term for the immutable fields. ``operation.digest`` covers resource, effect, lane and payload."""
     head = _OPERATION(operation.index, operation.term, operation.submitted_ns)
     crc = _crc_of(head + operation.stored_digest + operation.operation_id.encode())
+    if operation.metadata:
+        crc = _crc_extend(crc, _encode(operation.metadata))
     return crc * crc
 
 

@@ -283,6 +283,7 @@ class PythonResource(LocalFenceAdapter):
             lane=attempt.lane,
             holder=holder,
             cluster_id=self._cluster_id,
+            metadata=dict(attempt.metadata),
         )
 
     @staticmethod

@@ -12,9 +12,11 @@ from uuid import UUID
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext
-from ...raft.outbox.codec import Command, OnEnd, check_command
+from ...raft.metadata import check_metadata
+from ...raft.outbox.codec import Command, OnEnd, check_command, with_metadata, with_trace
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns, moment_ns
+from ...raft.tracing import current_trace
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.command import id_text
@@ -285,6 +287,7 @@ class Outbox:
         lane: str | None = None,
         not_before: datetime | timedelta | None = None,
         deadline: datetime | timedelta | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> Handle[R]:
         """Submit a command in the background, from any node or event loop, including from a handler.
 
@@ -292,7 +295,8 @@ class Outbox:
         is a new UUIDv7 for each call. Commands in the same ``lane`` execute in order.
 
         No attempt starts before ``not_before``, or from ``deadline`` on. Each is a ``datetime`` with a time zone, or a
-        ``timedelta`` from now. For a repeated id, those of the first submission apply.
+        ``timedelta`` from now. ``metadata`` is a small map of strings for the handler. For a repeated id, the times and
+        metadata of the first submission apply.
 
         Raises :class:`CommandInvalid` for an invalid payload, before sending anything, or the error that stopped the
         node.
@@ -312,8 +316,11 @@ class Outbox:
             moment_ns(not_before, now_ns),
             moment_ns(deadline, now_ns),
         )
+        if metadata is not None:
+            check_metadata(metadata)
+            command = with_metadata(command, dict(metadata))  # A copy, because it is sent later.
         check_command(command)
-        return Handle(self._submitter, command, effect, payload)
+        return Handle(self._submitter, with_trace(command, current_trace()), effect, payload)
 
     # -- for the node -------------------------------------------------------------------------------
 

@@ -8,9 +8,10 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from ...raft.core.errors import CommandInvalid, ConfigurationError, FencepostError
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
+from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode, with_trace
 from ...raft.ports import Answer, Clock, Randomness, Wait
 from ...raft.times import Duration, seconds
+from ...raft.tracing import current_trace
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials
@@ -134,6 +135,8 @@ class Client(AdminClient):
         if type(command.operation_id) is not str or type(command.payload) is not bytes:
             command = converted(command)
         check_command(command)
+        if trace := current_trace():
+            command = with_trace(command, trace)
         limit_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
         return self._engines.current().start(int(wait), encode(command), command.operation_id, limit_s)
 

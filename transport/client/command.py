@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Self
 from uuid import UUID
 
 from ...raft import values
 from ...raft.core.errors import CommandInvalid
+from ...raft.metadata import CarriesMetadata
 from ...raft.outbox import codec
 from ...raft.times import moment_ns
 
 
-class Command(codec.Command):
+class Command(CarriesMetadata, codec.Command):  # type: ignore[misc]  # both define _replace
     """A command to submit: ``effect`` is executed on ``resource`` with ``payload``, once for each ``operation_id``.
 
     Commands with the same resource and ``lane`` execute in order; those without a lane are unordered. The payload is
@@ -21,9 +23,10 @@ class Command(codec.Command):
 
     No attempt begins before ``not_before``, or from ``deadline`` on. Each is a ``datetime`` with a time zone, or a
     ``timedelta`` from now. ``not_before_ns`` and ``deadline_ns`` are the same in nanoseconds since the Unix epoch.
-    """
 
-    __slots__ = ()
+    ``metadata`` is a small map of strings for the handler. It is not part of the command's identity, and it is an
+    attribute but not an item of the tuple.
+    """
 
     def __new__(
         cls,
@@ -37,6 +40,7 @@ class Command(codec.Command):
         *,
         not_before: datetime | timedelta | None = None,
         deadline: datetime | timedelta | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> Self:
         if not_before is not None or deadline is not None:
             if (not_before is not None and not_before_ns) or (deadline is not None and deadline_ns):
@@ -44,7 +48,10 @@ class Command(codec.Command):
             now_ns = time.time_ns()
             not_before_ns = not_before_ns or moment_ns(not_before, now_ns)
             deadline_ns = deadline_ns or moment_ns(deadline, now_ns)
-        return tuple.__new__(cls, (operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns))
+        command = tuple.__new__(cls, (operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns))
+        if metadata is not None:
+            command.metadata = metadata
+        return command
 
 
 def id_text(operation_id: object) -> str:

@@ -18,13 +18,24 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import FencepostError
+from ...raft.metadata import METADATA_LEVEL
 from ...raft.ports import Answer, AnswerStatus
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..codec import Welcome, encode_propose, encode_submit
 from ..handshake import check_welcome_to_client
 from .link import ClientLink, ClientOptions
-from .requests import Request, closed_error, closing_of, expiry_of, failure_of, no_endpoint, refusal_of, too_late
+from .requests import (
+    Request,
+    closed_error,
+    closing_of,
+    drop_trace,
+    expiry_of,
+    failure_of,
+    no_endpoint,
+    refusal_of,
+    too_late,
+)
 from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
 
@@ -116,6 +127,10 @@ class Engine:
         link = self.search.link()
         if link is None or link.full:
             return
+        if link.supported_level < METADATA_LEVEL:
+            for request in self._waiting:
+                if error := drop_trace(request, link.endpoint.address):
+                    self._fail(request, error)
         waiting, self._waiting = self._waiting, []
         submits: list[tuple[int, int, bytes]] = []
         proposals: list[tuple[int, bytes]] = []

@@ -70,6 +70,8 @@ class ClientLink(OutgoingConnection):
         """Unanswered requests and calls. Silence counts only while there are some."""
         self.calls: dict[int, asyncio.Future[Any]] = {}
         self.incarnation = 0
+        self.supported_level = 1
+        """The highest feature level of the node's version. Versions before 0.3.0 do not tell clients."""
         self.to_follower = False
         """The node last said that it is not the leader."""
         self.leader_term = 0
@@ -88,6 +90,7 @@ class ClientLink(OutgoingConnection):
     def _welcomed(self, welcome: Welcome) -> None:
         self._owner.welcomed(self, welcome)
         self.cluster_id = welcome.cluster_id
+        self.supported_level = welcome.supported_level
         self.endpoint.node_id = welcome.node_id
 
     def _replied(self, frame_type: int, body: Any) -> None:

@@ -19,6 +19,9 @@ from ...raft.core.errors import (
     OutcomeUnknown,
     TransportError,
 )
+from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
+from ...raft.metadata import METADATA_LEVEL, without_trace
+from ...raft.outbox.codec import METADATA_HEAD, decode_submission, encode, with_metadata
 from ...raft.ports import Answer
 from ...raft.values import suggested
 from ..codec import ErrorBody, error_of
@@ -56,6 +59,22 @@ def too_late(request: Request, now_ns: int) -> bool:
     """A retry just before the deadline could turn "not executed" into an unknown outcome."""
     last_s = min(LAST_TRY_S, request.timeout_s / 5)
     return not request.uncertain and now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
+
+
+def drop_trace(request: Request, address: str) -> FencepostError | None:
+    """Prepare a request for a node that cannot decode metadata. Returns an error if it has more than a trace."""
+    if request.proposal or not request.data.startswith(METADATA_HEAD):
+        return None
+    command = decode_submission(request.data)
+    if not without_trace(command.metadata):
+        request.data = encode(with_metadata(command, None))
+        return None
+    version = FIRST_VERSIONS[METADATA_LEVEL]
+    refusal = LevelTooLow(
+        f"metadata needs feature level {METADATA_LEVEL}, and {address} runs a version before {version}",
+        next_step=f"once every member runs {version} or later:  fencepost cluster upgrade",
+    )
+    return after_unknown(failure_of(request, []) if request.uncertain else None, refusal)
 
 
 def closed_error() -> TransportError:

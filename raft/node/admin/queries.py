@@ -205,6 +205,7 @@ class NodeQueries:
         return CommandDetail(
             **asdict(self._summary(operation)),
             payload=operation.payload.decode("utf-8", "replace"),
+            metadata=dict(operation.metadata),
             not_before_ns=operation.not_before_ns or None,
             deadline_ns=operation.deadline_ns or None,
             next_try_ns=operation.next_try_ns or None,

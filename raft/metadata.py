@@ -1,0 +1,97 @@
+"""A command's metadata: a small map of strings that is not part of its identity (docs/metadata.md)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, Self
+
+from .core.errors import CommandInvalid
+from .values import UNPRINTABLE
+
+METADATA_LEVEL = 3
+"""The feature level from which the log may hold metadata."""
+ENTRIES_MAX = 32
+KEY_BYTES_MAX = 64
+BYTES_MAX = 4096
+"""Of all keys and values together, in UTF-8."""
+
+NO_METADATA: Mapping[str, str] = MappingProxyType({})
+
+TRACE_KEYS = frozenset({"traceparent", "tracestate"})
+"""The W3C trace context. It is added without being asked for, so it is dropped wherever it would cause a refusal."""
+
+# Version ff and ids of only zeros are invalid. Versions after 00 may append fields.
+_TRACEPARENT = re.compile(r"(?!ff)([0-9a-f]{2})(-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-.*)?")
+_TRACESTATE = re.compile(r"[ -~]{1,512}")
+
+
+class CarriesMetadata:
+    """Gives a named tuple the attribute ``metadata``. It is not an item, so unpacking and comparing ignore it."""
+
+    metadata: Mapping[str, str] = NO_METADATA
+
+    def _replace(self, **changes: Any) -> Self:
+        metadata = changes.pop("metadata", self.metadata)
+        copy: Self = super()._replace(**changes)  # type: ignore[misc]  # the named tuple's method
+        if metadata is not NO_METADATA and metadata is not None:
+            copy.metadata = metadata
+        return copy
+
+    __replace__ = _replace
+
+
+def check_metadata(metadata: object) -> None:
+    """Raise :class:`CommandInvalid` unless this is a map of printable strings within the limits."""
+    if not isinstance(metadata, Mapping):
+        raise CommandInvalid(f"metadata is a map of strings, not {type(metadata).__name__}")
+    if len(metadata) > ENTRIES_MAX:
+        raise CommandInvalid(f"metadata with {len(metadata)} entries; the limit is {ENTRIES_MAX}")
+    size = 0
+    for key, value in metadata.items():
+        if not isinstance(key, str) or not key:
+            raise CommandInvalid(f"metadata key {key!r:.70} is empty or not a string")
+        if not isinstance(value, str):
+            raise CommandInvalid(f"metadata {key!r:.70} is {type(value).__name__}, not a string")
+        if UNPRINTABLE.search(key + value):
+            raise CommandInvalid(f"metadata {key!r:.70} has characters that cannot be printed")
+        if len(key.encode()) > KEY_BYTES_MAX:
+            raise CommandInvalid(f"metadata key of {len(key.encode())} bytes; the limit is {KEY_BYTES_MAX} bytes")
+        size += len((key + value).encode())
+    if size > BYTES_MAX:
+        raise CommandInvalid(
+            f"metadata of {size} bytes; the limit is {BYTES_MAX} bytes", next_step="move the bulk into the payload"
+        )
+
+
+def plain_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
+    """A dict of exact strings, which any encoder takes, even if the keys or values were enum members."""
+    return {str.__str__(key): str.__str__(value) for key, value in metadata.items()}
+
+
+def trace_context(source: Mapping[str, str]) -> dict[str, str]:
+    """The valid trace context in metadata or headers, safe to send as headers. Empty without a valid traceparent."""
+    found = _TRACEPARENT.fullmatch(source.get("traceparent", "").strip().lower())
+    if found is None or (found[1] == "00" and found[3]):
+        return {}
+    context = {"traceparent": "00" + found[2]}
+    if _TRACESTATE.fullmatch(state := source.get("tracestate", "").strip()):
+        context["tracestate"] = state
+    return context
+
+
+def add_trace(metadata: Mapping[str, str], trace: Mapping[str, str]) -> Mapping[str, str]:
+    """Add a trace context, unless the metadata has its own or would then be refused."""
+    if not trace or not isinstance(metadata, Mapping) or "traceparent" in metadata:
+        return metadata
+    merged = {**metadata, **trace}
+    try:
+        check_metadata(merged)
+    except CommandInvalid:
+        return metadata
+    return merged
+
+
+def without_trace(metadata: Mapping[str, str]) -> dict[str, str]:
+    return {key: value for key, value in metadata.items() if key not in TRACE_KEYS}
