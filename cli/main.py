@@ -76,9 +76,13 @@ cert = FencepostGroup(
 
 node = FencepostGroup(
     "node",
-    help="Run one node, or check its configuration.",
+    help="Run one node, or check or reload its configuration.",
     examples=("fencepost node check-config n1.toml", "fencepost node start --config n1.toml"),
-    lazy={"start": ".commands.node:start", "check-config": ".commands.node:check_config"},
+    lazy={
+        "start": ".commands.node:start",
+        "check-config": ".commands.node:check_config",
+        "reload": ".commands.reload:reload",
+    },
 )
 
 command = FencepostGroup(

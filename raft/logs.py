@@ -36,6 +36,11 @@ def redirect(sink: Sink | None, level: str = "debug") -> tuple[Sink | None, str]
     return previous
 
 
+def current_route() -> tuple[Sink | None, str]:
+    """The arguments of the latest :func:`redirect`."""
+    return _route
+
+
 def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
     sink, lowest = _route
     if LEVELS[level] >= LEVELS[lowest]:

@@ -361,9 +361,11 @@ class Resource(Protocol):
     :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
     for an outage. Other exceptions count against the command that causes them.
 
-    Four members are optional. ``remedy(error)``: what an operator can do about an outcome's error, or "".
+    Five members are optional. ``remedy(error)``: what an operator can do about an outcome's error, or "".
     ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
     deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.
+    ``take_over(previous)``: after a reload, keeps state of the adapter of the same class that this one replaces, which
+    has no call running and is closed next.
 
     Two flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
     records and then recognises old operations only by log position. A redriven command gets a new position, so its

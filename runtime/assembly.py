@@ -12,13 +12,14 @@ from dataclasses import dataclass, field
 from importlib import metadata
 from typing import Any, Protocol
 
-from ..raft.api.status import Check
+from ..raft.api.status import Check, ConfigurationStatus
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.errors import AcknowledgedLost
 from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
+from ..raft.effects.context import Definition
 from ..raft.effects.coordinator import EffectsCoordinator
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime
@@ -111,6 +112,9 @@ class Ports:
     while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
     """Entered, on any thread, while the log or a snapshot is loaded."""
     tls_status: Callable[[], dict[str, Any]] = dict
+    configuration_status: Callable[[], ConfigurationStatus] = ConfigurationStatus
+    handlers: tuple[object, ...] = ()
+    """Further objects that serve admin methods."""
     core: Callable[..., Raft] = Raft
     applier: Callable[..., Applier] = Applier
     """The simulation passes subclasses of these two that report every step to its checks."""
@@ -134,6 +138,11 @@ class Settings:
     log_commands: Lines = Lines.SOME
     definitions_digest: str = ""
     initial_level: int = SUPPORTED_LEVEL
+
+    def definition(self, name: str, resource: Resource) -> Definition:
+        return Definition(
+            resource, self.retry_policies[name], self.dispatch_policies[name], self.activation_policies[name]
+        )
 
 
 class AssembledNode:
@@ -164,7 +173,7 @@ class AssembledNode:
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
         )
-        self.resources = ports.resources()
+        self.resources = dict(ports.resources())
         self.runtime = ports.runtime()
         self.effects = EffectsCoordinator(
             node_id=directory.node_id,
@@ -229,8 +238,19 @@ class AssembledNode:
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
         self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
-        if ports.sources:
-            loop.observe(self.sources)
+        loop.observe(self.sources)
+
+    def reconfigure(
+        self, settings: Settings, resources: Mapping[str, Resource | None], sources: Mapping[str, Source | None]
+    ) -> None:
+        """Apply a reload. ``resources`` and ``sources`` are those that have changed; None removes one."""
+        self.settings = settings
+        self.peers.configure(settings.peers)
+        self.effects.define_on_end(settings.on_end)
+        for name, resource in resources.items():
+            self.effects.redefine(name, None if resource is None else settings.definition(name, resource))
+        self.sources.redefine(sources)
+        self.loop.wake()
 
     def _recover(self, ports: Ports) -> None:
         directory, settings, options = self.directory, self.settings, self.settings.options
@@ -289,9 +309,12 @@ class AssembledNode:
                 **identity,
                 "supported_level": SUPPORTED_LEVEL,
                 "boot": self.identity.boot,
-                "definitions_digest": self.settings.definitions_digest,
                 "retention_wanted": self.settings.retention._asdict(),
                 "timing": {"heartbeat_ns": options.heartbeat_interval, "election_timeout_ns": options.election_timeout},
+            },
+            reloadable=lambda: {
+                "definitions_digest": self.settings.definitions_digest,
+                "configuration": ports.configuration_status(),
             },
             links=self._links,
             resources=effects.status,
@@ -313,6 +336,7 @@ class AssembledNode:
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
         handlers = (
             *(queries, effects, effects.modes, self.levels, self.handover, self.export, ports.machine),
+            *ports.handlers,
             CommandCalls(loop, self.machine, lambda: effects.acting, leader_address=address),
             MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),

@@ -138,8 +138,10 @@ def node_tables(
     initial_level: int = 1,
     http: str = "",
     insecure: bool = False,
+    shared: str = "",
 ) -> str:
-    """The node-specific tables of its file. ``addresses`` are peer addresses by node id."""
+    """The node-specific tables of its file. ``addresses`` are peer addresses by node id, and ``shared`` is the path
+    of a file of definitions."""
     peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if incarnation > 1:
@@ -147,6 +149,7 @@ def node_tables(
     if initial_level > 1:
         waits += f"initial_level = {initial_level}\n"
     more = (f"http = {_text(http)}\n" if http else "") + ("insecure = true\n" if insecure else "")
+    more += f"definitions = {_text(shared)}\n" if shared else ""
     return (
         f"[cluster]\nid = {_text(cluster)}\n{waits}\n"
         f"[node]\nid = {_text(node)}\ndata_dir = {_text(node)}\n"

@@ -68,6 +68,9 @@ class NodeSection:
     log_level: str = setting(
         "log_level", choice("debug", "info", "warning", "error"), "minimum level logged to stderr", default="info"
     )
+    definitions: Path | None = setting(
+        "definitions", PATH, "a file with [resources] and [sources] that all nodes share", default=None
+    )
     log_commands: str = setting(
         "log_commands",
         choice(*(lines.value for lines in Lines)),
@@ -200,6 +203,8 @@ class NodeConfiguration:
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     source: Path = Path()
     """The file it was read from."""
+    overrides: tuple[str, ...] = field(default=(), compare=False)
+    """The ``--set`` flags, which also apply when the file is read again."""
 
     @property
     def voters(self) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -31,8 +32,9 @@ from ..resources.common.settings import (
 from ..resources.registry import calling, find_kind
 from ..transport.address import is_wildcard
 from .config import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration
-from .sources.settings import read_sources
+from .sources.settings import SourceSettings, read_sources
 
+_DEFINITIONS = ("resources", "sources")
 _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
 
 
@@ -58,7 +60,7 @@ def load(
         configuration = _read(document, found, path)
     if configuration is None:
         raise invalid(path, [str(problem) for problem in document.problems])
-    return configuration
+    return replace(configuration, overrides=tuple(overrides))
 
 
 def problems_of(tables: dict[str, Any]) -> list[Problem]:
@@ -116,7 +118,7 @@ def _read(
     document: Document, overrides: Mapping[str, Mapping[str, tuple[str, str]]], source: Path
 ) -> NodeConfiguration | None:
     root = document.root
-    document.unknown_keys(root, [*SECTIONS, "peers", "resources", "sources"], [])
+    document.unknown_keys(root, [*SECTIONS, "peers", *_DEFINITIONS], [])
     sections: dict[str, Any] = {
         name: document.section(section, document.table(root, [name]), [name], overrides=overrides[name])
         for name, section in SECTIONS.items()
@@ -134,10 +136,36 @@ def _read(
     peers = _read_peers(document, sections["node"])
     if sections["raft"] is not None:
         _check_timing(document, sections["raft"])
-    sections["sources"] = read_sources(document)
-    tables = document.table(root, ["resources"])
-    resources = {name: found for name in tables if (found := _read_resource(document, tables, name)) is not None}
-    return None if document.problems else NodeConfiguration(**sections, peers=peers, resources=resources, source=source)
+    sources: dict[str, SourceSettings] = {}
+    resources: dict[str, ResourceSettings] = {}
+    for each in (document, *_shared_definitions(document, sections["node"])):
+        sources |= read_sources(each)
+        tables = each.table(each.root, ["resources"])
+        resources |= {name: found for name in tables if (found := _read_resource(each, tables, name)) is not None}
+    if document.problems:
+        return None
+    return NodeConfiguration(**sections, peers=peers, resources=resources, sources=sources, source=source)
+
+
+def _shared_definitions(document: Document, node: NodeSection | None) -> list[Document]:
+    """The file that ``node.definitions`` names, if any. Its problems are added to those of ``document``."""
+    if node is None or node.definitions is None:
+        return []
+    try:
+        shared = Document(str(node.definitions), read_file_text(node.definitions), node.definitions.parent)
+    except ValueError as error:
+        document.problem(["node", "definitions"], str(error))
+        return []
+    document.problems += shared.problems
+    shared.problems = document.problems
+    for key, tables in shared.root.items():
+        if key not in _DEFINITIONS:
+            hint = did_you_mean(key, _DEFINITIONS)
+            shared.problem([key], f"a file of definitions may only have [resources] and [sources]{hint}")
+        elif isinstance(tables, dict) and isinstance(own := document.root.get(key), dict):
+            for name in sorted(tables.keys() & own.keys()):
+                document.problem([key, name], f"also defined in {shared.where([key, name])}")
+    return [shared]
 
 
 def _read_peers(document: Document, node: NodeSection | None) -> dict[str, str]:

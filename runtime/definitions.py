@@ -1,17 +1,21 @@
-"""Builds and checks the resources of a configuration through their registrations. Connects to nothing."""
+"""Builds and checks the resources and sources of a configuration through their registrations. Connects to nothing."""
 
 from __future__ import annotations
 
+import importlib
 import os
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from ..raft.outbox.codec import OnEndByEffect
 from ..raft.ports import Resource
 from ..resources.common.on_end import on_end_problems
+from ..resources.common.registration import Finding, ResourceSettings
 from ..resources.registry import calling
 from .config import NodeConfiguration
 from .config_file import invalid
 from .parts import Parts
+from .sources.coordinator import Source
 
 
 def make_resources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Resource]:
@@ -40,19 +44,55 @@ def _on_end(configuration: NodeConfiguration, parts: Parts) -> tuple[OnEndByEffe
     return on_end, list(on_end_problems(on_end, effects))
 
 
-def check_definitions(configuration: NodeConfiguration) -> tuple[list[str], list[str]]:
-    """Problems and warnings, one line each."""
-    _, problems = _on_end(configuration, Parts())
-    warnings: list[str] = []
+def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
+    """Raises :class:`ConfigurationError`."""
+    return {name: Source(each.kind, each.connector(environment)) for name, each in configuration.sources.items()}
+
+
+@dataclass
+class Findings:
+    """One line each, beginning with the setting concerned."""
+
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    unusable: dict[str, list[str]] = field(default_factory=dict)
+    """By resource, those warnings that keep it from working in this process."""
+
+    @property
+    def errors(self) -> list[str]:
+        """What is wrong for a node that runs here."""
+        return [*self.problems, *(line for lines in self.unusable.values() for line in lines)]
+
+
+def check_definitions(configuration: NodeConfiguration, *, strict: bool = False) -> tuple[list[str], list[str]]:
+    """Problems and warnings. With ``strict``, whatever keeps a resource from working here is a problem."""
+    found = examine(configuration)
+    return _on_end(configuration, Parts())[1] + (found.errors if strict else found.problems), found.warnings
+
+
+def examine(configuration: NodeConfiguration) -> Findings:
+    """Imports the users' handlers, so it may take long."""
+    importlib.invalidate_caches()  # A module may have been installed since the last import.
+    found = Findings()
     for name, settings in configuration.resources.items():
-        for key, path in settings.paths().items():
-            if not path.parent.is_dir():
-                warnings.append(f"resources.{name}.{key}: the folder {path.parent} does not exist yet")
-        if (command := settings.before_activation) and not command.is_installed():
-            warnings.append(f"resources.{name}.before_activation: {command.arguments[0]} is missing or not executable")
-        with calling(settings.kind, name):
-            for key, text, warning in settings.check(os.environ):
-                (warnings if warning else problems).append(f"resources.{name}{key and '.'}{key}: {text}")
+        for finding in _findings(name, settings):
+            line = f"resources.{name}{finding.key and '.'}{finding.key}: {finding.text}"
+            (found.warnings if finding.warning else found.problems).append(line)
+            if finding.warning and finding.unusable:
+                found.unusable.setdefault(name, []).append(line)
     for source in configuration.sources.values():
-        warnings += source.warnings(os.environ)
-    return problems, warnings
+        found.warnings += source.warnings(os.environ)
+    return found
+
+
+def _findings(name: str, settings: ResourceSettings) -> list[Finding]:
+    findings = [
+        Finding(key, f"the folder {path.parent} does not exist yet", warning=True)
+        for key, path in settings.paths().items()
+        if not path.parent.is_dir()
+    ]
+    if (command := settings.before_activation) and not command.is_installed():
+        text = f"{command.arguments[0]} is missing or not executable"
+        findings.append(Finding("before_activation", text, warning=True, unusable=True))
+    with calling(settings.kind, name):
+        return findings + [Finding(*each) for each in settings.check(os.environ)]

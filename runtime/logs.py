@@ -11,7 +11,7 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict, Processor
 
-from ..raft.logs import LEVELS, get_logger, redirect
+from ..raft.logs import LEVELS, Sink, current_route, get_logger, redirect
 from .stderr import BackgroundWriter
 
 EXIT_WAIT_S = 0.8
@@ -43,7 +43,17 @@ def configure_logging(level: str, *, colored: bool, server: bool = False) -> Non
         atexit.register(_writer.drain, EXIT_WAIT_S)
         # Not a root handler, which would disable logging.basicConfig() in a user's module.
         logging.lastResort = _Libraries(logging.WARNING)
-    redirect(write, level)
+    _route(write, level, processors)
+
+
+def set_log_level(level: str) -> None:
+    """Change the level that :func:`configure_logging` has set."""
+    sink, _ = current_route()
+    _route(sink, level, structlog.get_config()["processors"])
+
+
+def _route(sink: Sink | None, level: str, processors: list[Processor]) -> None:
+    redirect(sink, level)
     # For users' handlers that get a logger from structlog.
     structlog.configure(
         processors=processors,

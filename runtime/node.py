@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from math import ceil
 from typing import Any
 
+from ..raft.api.status import Check
 from ..raft.core.options import SECOND, Options
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.effects.runtime import LocalRuntime
@@ -18,6 +20,7 @@ from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
+from ..raft.ports import Resource
 from ..raft.principal import Certificate
 from ..resources.common.registration import BURST_NS
 from ..storage.identity import DataDirectory
@@ -29,8 +32,9 @@ from ..transport.peers import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from .assembly import AssembledNode, Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
-from .definitions import checked_on_end, make_resources
+from .definitions import checked_on_end, make_resources, make_sources
 from .parts import Parts
+from .reload import Reloader
 from .sources.coordinator import Source
 from .tls import client_hosts, load_tls, plain_warnings, tls_status
 
@@ -56,11 +60,12 @@ class ComposedNode(AssembledNode):
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
-        parts = parts or Parts()
+        parts = self._parts = parts or Parts()
         settings = _settings(configuration, parts)
         platform = self._platform = parts.platform
         event_loop = asyncio.get_running_loop()
-        sources = {name: Source(each.kind, each.connector(os.environ)) for name, each in configuration.sources.items()}
+        self.reloader = Reloader(self, parts)
+        sources = make_sources(configuration, os.environ)
         directory = DataDirectory.open(
             configuration.node.data_dir,
             cluster_id=configuration.cluster.id,
@@ -84,6 +89,8 @@ class ComposedNode(AssembledNode):
             resources=lambda: {**make_resources(configuration, os.environ), **parts.resources},
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
+            configuration_status=self.reloader.status,
+            handlers=(self.reloader,),
             machine=PlainLog() if parts.machine is None else parts.machine,
             while_loading=while_loading,
         )
@@ -126,6 +133,25 @@ class ComposedNode(AssembledNode):
             tls=self.tls,
         )
 
+    def apply(
+        self, configuration: NodeConfiguration, resources: Mapping[str, Resource], sources: Mapping[str, Source]
+    ) -> None:
+        """Run with another configuration. ``resources`` and ``sources`` are the new and changed ones."""
+        before, self.configuration = self.configuration, configuration
+        # A program may override the retry policy of single effects of a configured resource.
+        policies = dict(self._parts.retry_policies)
+        for name in resources.keys() & policies.keys():
+            policies[name] = replace(retry_policy(configuration.resources[name]), by_effect=policies[name].by_effect)
+        self._parts = replace(self._parts, retry_policies=policies)
+        self.reconfigure(
+            _settings(configuration, self._parts),
+            {**dict.fromkeys(name for name in before.resources if name not in configuration.resources), **resources},
+            {**dict.fromkeys(name for name in before.sources if name not in configuration.sources), **sources},
+        )
+
+    def readiness(self, resources: Mapping[str, Mapping[str, Any]]) -> dict[str, Check]:
+        return super().readiness(resources) | self.reloader.readiness()
+
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
         """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
         node = self.configuration.node
@@ -142,6 +168,7 @@ class ComposedNode(AssembledNode):
     async def start(self) -> None:
         for warning in plain_warnings(self.configuration):
             _LOG.warning(warning)
+        await self.reloader.start()
         if self.tls is not None:
             self.tls.start()
         await self.transport.start()
@@ -168,6 +195,7 @@ class ComposedNode(AssembledNode):
         for close in (
             *(() if self.gateway is None else (self.gateway.close,)),
             *self.closers,
+            self.reloader.close,
             self._listener.close,
             self.transport.close,
             *(() if self.tls is None else (self.tls.close,)),

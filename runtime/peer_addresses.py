@@ -33,6 +33,13 @@ class PeerAddresses(LoopObserver):
         """The index of the current configuration while it is uncommitted."""
         self._told: tuple[dict[str, str], frozenset[str], dict[str, str]] | None = None
 
+    def configure(self, configured: Mapping[str, str]) -> None:
+        """The file was read again."""
+        if configured != self._configured:
+            self._configured = dict(configured)
+            self.warn()
+            self.follow()
+
     def current(self) -> dict[str, str]:
         """``host:port`` of each peer with a known address. The others have to dial this node."""
         configuration = self._raft.configuration

@@ -16,24 +16,26 @@ from ..raft.core.errors import FencepostError
 from ..raft.effects.runtime import ThreadRuntime
 from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
+from .logs import set_log_level
 from .node import ComposedNode
 from .parts import Parts
 from .systemd import Notifier
 
 
 async def run_node(configuration: NodeConfiguration) -> int:
-    """Run one node until SIGTERM or SIGINT, or until it fails. Returns the process's exit code.
+    """Run one node until SIGTERM or SIGINT, or until it fails. SIGHUP reloads it. Returns the exit code.
 
     Settings of the whole process are made here and nowhere else: it is this node's alone.
     Raises ConfigurationError or StorageError when the node cannot even start.
     """
-    # A connection for each concurrent call, and a few files or connections for the resource itself.
-    for_resources = sum(8 + getattr(each, "concurrency", 0) for each in configuration.resources.values())
-    provide_descriptors(connections=configuration.limits.client_connections, for_resources=for_resources)
     loop = asyncio.get_running_loop()
+    # Before the recovery, which may take long. The callback runs only when the node exists.
+    loop.add_signal_handler(signal.SIGHUP, lambda: node.reloader.request())
+    _provide_descriptors(configuration)
     # Effects run on another loop of the same kind: most of what one exchange with a server costs is the loop's.
     parts = Parts(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
     node = ComposedNode(configuration, parts=parts, while_loading=without_collections)
+    node.reloader.on_change = _reconfigure_process
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
@@ -55,6 +57,18 @@ async def run_node(configuration: NodeConfiguration) -> int:
     finally:
         systemd.close()
         await node.close()
+
+
+def _provide_descriptors(configuration: NodeConfiguration) -> None:
+    # A connection for each concurrent call, and a few files or connections for the resource itself.
+    for_resources = sum(8 + getattr(each, "concurrency", 0) for each in configuration.resources.values())
+    provide_descriptors(connections=configuration.limits.client_connections, for_resources=for_resources)
+
+
+def _reconfigure_process(before: NodeConfiguration, after: NodeConfiguration) -> None:
+    _provide_descriptors(after)
+    if after.node.log_level != before.node.log_level:  # Otherwise --verbose stays in force.
+        set_log_level(after.node.log_level)
 
 
 def settle_process() -> None:

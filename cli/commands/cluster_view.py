@@ -41,7 +41,9 @@ class LeaderView(Struct):
 def _checks_of_old_node(status: Status) -> dict[str, Check]:
     """Nodes before version 0.3.0 do not send their checks."""
     return {
-        f"resource.{name}": resource_check(each.activation, each.last_error, required=each.required, leads=True)
+        f"resource.{name}": resource_check(
+            each.activation, each.last_error, required=each.required, leads=not each.reloading
+        )
         for name, each in status.resources.items()
     }
 

@@ -74,6 +74,7 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
     with suppress(ValueError):
         if example.tls.enabled and example.node.http == client_address(example.node.peer, HTTP_PORT_OFFSET):
             http = client_address(address, HTTP_PORT_OFFSET)  # As cluster init --tls does.
+    shared = example.node.definitions
     own = node_tables(
         example.cluster.id,
         node,
@@ -84,6 +85,7 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
         incarnation=incarnation,
         http="" if http == clients else http,
         insecure=example.node.insecure,
+        shared="" if shared is None else str(shared) if shared.is_absolute() else os.path.relpath(shared, out.parent),
     )
     tls, certificates, issue = tls_like(example.tls, node, (address, clients), out.parent)
     write_new(out.parent, {out: own + tls + shared_tables(example.source), **certificates})

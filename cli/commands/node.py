@@ -83,10 +83,11 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 )
 @click.argument("path", metavar="FILE", type=PATH)
 @_overrides
-def check_config(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
+@click.option("--strict", is_flag=True, help="Also fail if a handler, library or secret is missing on this machine.")
+def check_config(session: Session, path: Path, overrides: tuple[str, ...], strict: bool) -> None:
     render = session.render
     configuration = load(path, overrides=overrides)
-    problems, warnings = check_definitions(configuration)
+    problems, warnings = check_definitions(configuration, strict=strict)
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
         raise invalid(path, problems)

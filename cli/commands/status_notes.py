@@ -41,6 +41,11 @@ _SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
 
 def node_notes(status: Status) -> Iterator[str]:
     yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
+    yield from status.configuration.problems
+    if error := status.configuration.reload_error:
+        yield f"its last reload was refused: {error}"
+    if settings := status.configuration.needs_restart:
+        yield f"needs a restart to apply {', '.join(settings)}"
     yield from (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())
     if status.state_digest and (differences := status.state_digest.differences):
         yield f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED"

@@ -69,6 +69,8 @@ class ResourceStatus(Struct, kw_only=True):
     health: Health | None = None
     """Only the leader has a reading."""
     pause: Pause | None = None
+    reloading: bool = False
+    """It is being drained or activated because its definition or secret has changed."""
 
 
 class RefusedRow(Struct):
@@ -155,6 +157,15 @@ class Timing(Struct):
     election_timeout_ns: int
 
 
+class ConfigurationStatus(Struct):
+    """What is wrong with the running definitions, which settings differ in the file as of the last reload, and why the
+    last reload was refused."""
+
+    problems: list[str] = []
+    needs_restart: list[str] = []
+    reload_error: str = ""
+
+
 class Check(Struct):
     """One condition of readiness."""
 
@@ -179,6 +190,7 @@ class Status(QueryReply, kw_only=True):
     supported_level: int = 1
     boot: int
     definitions_digest: str
+    configuration: ConfigurationStatus = field(default_factory=ConfigurationStatus)
     retention_wanted: RetentionWanted
     timing: Timing
     role: str

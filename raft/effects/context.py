@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from ..api.health import Pause
 from ..core.token import FencingToken
@@ -18,6 +19,15 @@ from .proposing import NodeLoop
 from .runtime import EffectsRuntime
 
 
+class Definition(NamedTuple):
+    """A resource as the configuration describes it."""
+
+    resource: Resource
+    retry_policy: RetryPolicy
+    dispatch_policy: DispatchPolicy
+    activation_policy: ActivationPolicy
+
+
 @dataclass(slots=True)
 class ManagedResource:
     resource: Resource
@@ -29,6 +39,8 @@ class ManagedResource:
     """Running ``execute`` calls. One from an earlier tenure may still hang, and counts against the concurrency."""
     step_downs: int = 0
     """How many times in a row this node stepped down because the resource was unreachable."""
+    outgoing: bool = False
+    """It is being replaced or removed, and starts no more attempts."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -24,13 +24,14 @@ from ..values import suggested
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
-from .context import EffectsContext, ManagedResource
+from .context import Definition, EffectsContext, ManagedResource
 from .explanations import own_reason, pause_warnings
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .modes import ModeCalls, seen_json
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from .proposing import NodeLoop
+from .replacements import Replacements
 from .runtime import EffectsRuntime, GuardedRuntime
 from .tenure import Tenure
 from .timeouts import ANSWER_TIMEOUT_S, bounded
@@ -49,7 +50,7 @@ class EffectsCoordinator:
         incarnation: int,
         node_loop: NodeLoop,
         machine: OutboxMachine,
-        resources: Mapping[str, Resource],
+        resources: dict[str, Resource],
         policies: Mapping[str, RetryPolicy],
         runtime: EffectsRuntime,
         clock: Clock,
@@ -62,12 +63,15 @@ class EffectsCoordinator:
         on_end: OnEndByEffect,
         require_level: Callable[[str, int], None],
     ) -> None:
-        """``holder`` identifies this process, also across restarts. Missing policies take their defaults."""
+        """``holder`` identifies this process, also across restarts. Missing policies take their defaults.
+
+        ``resources`` is updated in place by :meth:`redefine`.
+        """
         self.holder = holder
         self._incarnation = incarnation
         self._node_loop = node_loop
         self._machine = machine
-        self._resources = dict(resources)
+        self._resources = resources
         self._runtime = GuardedRuntime(runtime, node_loop.guarded)
         self._clock = clock
         self._loop = loop
@@ -112,6 +116,12 @@ class EffectsCoordinator:
             late=LateSuccesses(),
             on_late=self._keep_late,
         )
+        self.replacements = Replacements(self._context, self._resources, self.measures)
+
+    def redefine(self, name: str, definition: Definition | None) -> None:
+        """Add or replace a resource, or with None remove it, as soon as it has drained."""
+        self.replacements.request(name, definition)
+        self._node_loop.wake()
 
     def define_on_end(self, on_end: OnEndByEffect) -> None:
         """Replace the ``on_end`` definitions. If this node leads, they hold for every ending that it proposes next."""
@@ -149,6 +159,8 @@ class EffectsCoordinator:
 
     def before_turn_ends(self, now: int) -> None:
         tenure = self._tenure
+        if self.replacements.waiting:
+            self.replacements.advance(tenure)
         if tenure is None:
             return
         wake_ns = tenure.pump()
@@ -236,6 +248,7 @@ class EffectsCoordinator:
                 "guarantee_reason": str(getattr(resource, "guarantee_reason", "") or ""),
                 "effects": sorted(resource.effects),
                 "activation": ActivationState.FOLLOWER.value,
+                "reloading": False,
                 "required": self._managed[name].activation_policy.required,
                 "token": None,
                 "pending": len(self._machine.pending.get(name, ())),
@@ -310,7 +323,7 @@ class EffectsCoordinator:
                 leader_token=status[name]["token"],
                 error="" if error is None else text_of(error),
             )
-            if len(body) == len(self._resources):
+            if len(body) == len(status):
                 reply(api.Fences(dict(sorted(body.items()))), None)
 
         for name, resource in self._resources.items():

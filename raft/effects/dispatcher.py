@@ -115,6 +115,11 @@ class Dispatcher:
         if error is not None and self._executing:
             _LOG.warning("effects not cancelled", resource=self._resource.name, error=text_of(error))
 
+    def take_over(self, previous: Dispatcher) -> None:
+        """Keep what an idle dispatcher of the same tenure knew about the target, but not its queue."""
+        self._held, self.health, self.throttle = previous._held, previous.health, previous.throttle
+        self.throttle.reconfigure(self._dispatch_policy, self._cluster_time_ns())
+
     def resume(self) -> None:
         self._suspended = False
         self._batch_max = self._dispatch_policy.slow_start
@@ -134,6 +139,8 @@ class Dispatcher:
         if queue.is_empty:
             return 0  # The common case, checked on every turn.
         if self.paused:
+            return 0
+        if self._managed.outgoing:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now)

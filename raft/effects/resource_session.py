@@ -49,7 +49,8 @@ class ResourceSession:
         self.name = name
         self._context = context
         self._managed = managed = context.resources[name]
-        self._authority = authority
+        # Its own, so that a reload can end this session while the tenure goes on.
+        self._authority = authority = Authority(authority.token, authority.holder, authority.valid)
         self._on_claimed = on_claimed
         self._on_activation_applied = on_activation_applied
         self._on_success = on_success
@@ -71,6 +72,8 @@ class ResourceSession:
         self.last_error = ""
         self.blocked = False
         """The resource must not be used, so it is not claimed."""
+        self._reloaded = False
+        """It follows a reload, and has neither become active nor failed yet."""
         self._was_paused = False
         self._assess_at_ns = 0
 
@@ -91,6 +94,7 @@ class ResourceSession:
         """Called when the activation entry is applied. Returns whether the resource became active."""
         if self.claiming or self.retry is not None or self.blocked:
             return False  # It failed again after that claim: the next claim decides.
+        self._reloaded = False
         self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
         if not draining:
             self.dispatcher.resume()
@@ -102,6 +106,7 @@ class ResourceSession:
 
     def block(self, reason: str) -> None:
         self.blocked, self.last_error, self._assess_at_ns = True, reason, 0
+        self._reloaded = False
         self.enter(ActivationState.FENCING)
         self.dispatcher.suspend()
         self._cancel_timers()
@@ -112,9 +117,28 @@ class ResourceSession:
         self.claim()
 
     def revoke(self) -> None:
-        self.enter(ActivationState.REVOKED)
+        self.retire()
         self.dispatcher.revoke()
+
+    def retire(self) -> None:
+        """End this session. Its pending timers, queries and claims no longer have any effect."""
+        self._authority.revoke()
+        self.enter(ActivationState.REVOKED)
         self._cancel_timers()
+
+    def take_over(self, previous: ResourceSession | None) -> None:
+        """This session was created by a reload. ``previous`` has retired, and is None for a new resource."""
+        self._reloaded = previous is None or previous._is_active() or previous._reloaded
+        if previous is not None:
+            self.dispatcher.take_over(previous.dispatcher)
+            self.last_error, self._was_paused = previous.last_error, previous._was_paused
+            if self._before == previous._managed.activation_policy.before:
+                self._before = previous._before
+
+    @property
+    def reloading(self) -> bool:
+        """Whether a reload is the only reason that the resource is not active."""
+        return self._reloaded or (self._managed.outgoing and self._is_active())
 
     def _cancel_timers(self) -> None:
         for timer in (self.retry, self.overdue):
@@ -138,6 +162,8 @@ class ResourceSession:
                 self.resolver.consider(())
         if now_ns >= self._assess_at_ns:
             self._assess(now_ns)
+        if self._managed.outgoing and self.state is ActivationState.ACTIVE:
+            self.enter(ActivationState.DRAINING)
         return self.dispatcher.pump()
 
     def _assess(self, now_ns: int) -> None:
@@ -243,7 +269,7 @@ class ResourceSession:
         if self._authority.revoked:
             return
         self.dispatcher.suspend()
-        self.last_error = text_of(error)
+        self.last_error, self._reloaded = text_of(error), False
         remedy = getattr(error, "next_step", "") or "check the resource and its settings"
         self.dispatcher.health.note_error(self.last_error, remedy, self._context.node_loop.cluster_time_ns())
         self._assess_at_ns = 0

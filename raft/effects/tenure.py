@@ -46,17 +46,30 @@ class Tenure:
         self._follow_ups = FollowUps(context, self.token.incarnation)
         self._unrecorded: UnrecordedAttempts | None = None
         self._last_applied = 0
-        self._sessions = {
-            name: ResourceSession(
-                name,
-                context,
-                authority,
-                on_claimed=self._claimed,
-                on_activation_applied=self._activated.append,
-                on_success=self._executed,
-            )
-            for name in context.resources
-        }
+        self._sessions = {name: self._new_session(name) for name in context.resources}
+
+    def _new_session(self, name: str) -> ResourceSession:
+        return ResourceSession(
+            name,
+            self._context,
+            self.authority,
+            on_claimed=self._claimed,
+            on_activation_applied=self._activated.append,
+            on_success=self._executed,
+        )
+
+    def renew(self, name: str) -> None:
+        """The resource was added, replaced or removed. Its previous session, if any, is idle."""
+        if not self._sessions:  # The time without any resource is no part of the failover.
+            self._stages.begun("fence", self._context.clock.monotonic_ns())
+        if (previous := self._sessions.pop(name, None)) is not None:
+            previous.retire()
+        if name in self._context.resources:
+            session = self._sessions[name] = self._new_session(name)
+            if self.recovered:
+                session.take_over(previous)
+                self.record_definitions()
+                session.claim()
 
     # -- applied entries ---------------------------------------------------------------------------
 
@@ -85,6 +98,8 @@ class Tenure:
         filled = []
         while self._activated:
             session = self._activated.pop(0)
+            if session is not self._sessions.get(session.name):
+                continue  # It was replaced while its activation entry was being committed.
             if not session.filled:  # After an outage it already is.
                 session.fill()
                 filled.append(session.name)
@@ -259,6 +274,7 @@ class Tenure:
         session = self._sessions[name]
         return {
             "activation": session.state.value,
+            "reloading": session.reloading,
             "token": token_json(self.token),
             "in_flight": session.dispatcher.in_flight,
             "blocked_lanes": session.dispatcher.queue.blocked_lanes(),

@@ -81,6 +81,11 @@ class Throttle:
             self.probes += 1
             self._probe_at_ns = now_ns + min(PROBE_MIN_NS << min(self.probes, 8), PROBE_MAX_NS)
 
+    def reconfigure(self, policy: DispatchPolicy, now_ns: int) -> None:
+        """The resource was reloaded. That may have cured a failure, but does not lift a ``Retry-After``."""
+        self._interval_ns, self._burst = policy.interval_ns, policy.burst
+        self.probes, self._probe_at_ns = 0, min(self._probe_at_ns, now_ns + PROBE_MIN_NS)
+
     def start_slowly(self) -> None:
         self._window = 1
 

@@ -25,9 +25,9 @@ def readiness(
         "disk": Check(True, "low on space, see storage.low_space" if disk_low else "enough space"),
     }
     leads = loop.raft.role is Role.LEADER
-    for name, each in resources.items():
+    for name, each in resources.items():  # A routine reload must not take the leader out of a load balancer.
         checks[f"resource.{name}"] = resource_check(
-            each["activation"], each["last_error"], required=each["required"], leads=leads
+            each["activation"], each["last_error"], required=each["required"], leads=leads and not each["reloading"]
         )
     return checks
 

@@ -19,6 +19,7 @@ from ...raft.ports import Guarantee, Resource
 from ...raft.times import FOREVER_NS
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger import Ledger
+from .secret_files import SecretFile, read_secret
 from .settings import BOOL, DURATION, PAUSE, Kind, choice, count, parse_duration, setting, settings_of, show
 
 
@@ -29,6 +30,8 @@ class Finding(NamedTuple):
     text: str
     warning: bool = False
     """For what may be different where the node runs, such as its environment."""
+    unusable: bool = False
+    """For a warning: the resource cannot work in the process that made the check."""
 
 
 def _parse_rate(value: Any, _folder: Path) -> int:
@@ -146,12 +149,12 @@ class ResourceSettings(ABC):
                 yield Finding(f"effects.{name}.{keys[0]}" if len(keys) == 1 else f"effects.{name}", error.message)
         if self.library and find_spec(self.library) is None:
             install = f"pip install '/path/to/fencepost[{self.kind}]'"
-            yield Finding("", f"{self.library} is not installed:  {install}", warning=True)
+            yield Finding("", f"{self.library} is not installed:  {install}", warning=True, unusable=True)
         try:
             self.make("check", environment)
         except ConfigurationError as error:
             if error.message not in reported:
-                yield Finding("", error.message, warning=True)
+                yield Finding("", error.message, warning=True, unusable=True)
 
     def definition(self) -> dict[str, Any]:
         """What nodes compare, as JSON values. Addresses, paths and tuning may differ between machines.
@@ -191,10 +194,12 @@ class ResourceSettings(ABC):
         return {key: value for key, value in values.items() if isinstance(value, Path)}
 
     def secret(self, environment: Mapping[str, str], variable: str) -> str:
-        """The value of an environment variable. Raises :class:`ConfigurationError` if it is unset or empty."""
-        if not environment.get(variable):
+        """The secret that a ``VARIABLE`` setting names: the variable's value, or the text of the file that was given
+        instead. Raises :class:`ConfigurationError` if it is missing or empty."""
+        try:
+            return read_secret(environment, variable)
+        except ValueError as error:
+            step = f"write the secret to {variable}" if isinstance(variable, SecretFile) else f"set {variable}"
             raise ConfigurationError(
-                f"resource {self.name!r}: the environment variable {variable} is not set",
-                next_step=f"set {variable} where the node runs; it is never logged",
-            )
-        return environment[variable]
+                f"resource {self.name!r}: {error}", next_step=f"{step} where the node runs; it is never logged"
+            ) from None

@@ -54,6 +54,8 @@ class Kind:
     parse: Callable[[Any, Path], Any]
     text: bool = True
     """Whether an override (environment, flag) is taken as a string rather than as a TOML value."""
+    from_file: Kind | None = None
+    """For a secret's setting ``NAME_env``: the kind of the setting ``NAME_file``, which fills the same field."""
 
 
 def parse_duration(value: Any) -> int:
@@ -232,6 +234,10 @@ def settings_of(section: type) -> dict[str, tuple[str, Setting]]:
         described = field.metadata.get("setting")
         if described is not None:
             found[described.key] = (field.name, described)
+            if described.kind.from_file and described.key.endswith("_env"):
+                key = described.key.removesuffix("_env") + "_file"
+                help = f"like {described.key}, but from a file, which is read again when it changes"
+                found.setdefault(key, (field.name, Setting(key, described.kind.from_file, help, False, None)))
     return found
 
 
@@ -339,8 +345,10 @@ class Document:
                 folder = Path()
             elif key in table:
                 value, folder = table[key], self.folder
+                if field in values and len(keys := _keys_of(settings, field)) > 1:
+                    self.problem([*path, key], f"set either {' or '.join(keys)}, not both")
             else:
-                if described.required:
+                if described.required and not any(each in table for each in _keys_of(settings, field)):
                     self.problem([*path, key], f"missing: {described.help}")
                 continue
             try:
@@ -348,6 +356,10 @@ class Document:
             except ValueError as error:
                 self.problem([*path, key], str(error), where, fatal=not isinstance(error, _Unusual))
         return section(**values) if len(self.problems) == before or _complete(section, values) else None
+
+
+def _keys_of(settings: Mapping[str, tuple[str, Setting]], field: str) -> list[str]:
+    return [key for key, (name, _) in settings.items() if name == field]
 
 
 def _complete(section: type, values: Mapping[str, Any]) -> bool:

@@ -12,8 +12,9 @@ from urllib.parse import urlsplit
 from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
 from .registration import ResourceSettings
+from .secret_files import SecretFile
 from .server_url import MALFORMED, is_malformed, malformed
-from .settings import DURATION, TEXT, Kind, count, did_you_mean, setting, show
+from .settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
 
 
 def _parse_variable(value: Any, _folder: Path) -> str:
@@ -22,8 +23,15 @@ def _parse_variable(value: Any, _folder: Path) -> str:
     return value
 
 
-VARIABLE = Kind("environment variable", _parse_variable)
-"""The name of an environment variable. Read its value with ``ResourceSettings.secret``."""
+SECRET_FILE = Kind("path", lambda value, folder: SecretFile(PATH.parse(value, folder)))
+VARIABLE = Kind("environment variable", _parse_variable, from_file=SECRET_FILE)
+"""The name of an environment variable. Read its value with ``ResourceSettings.secret``. If the setting's key is
+``NAME_env``, users may set ``NAME_file`` instead, and the resource is made anew whenever that file changes."""
+
+
+def secret_key(table: Mapping[str, Any], name: str) -> str:
+    """The key that gives the secret ``name`` in this table; empty if there is none."""
+    return next((key for key in (f"{name}_env", f"{name}_file") if key in table), "")
 
 
 def word_lists(noun: str, example: str) -> Kind:
@@ -86,9 +94,9 @@ class ServerSettings(ResourceSettings):
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        if "url_env" in table and "url" in table:
-            yield "url", "set either url or url_env, not both"
-        elif "url_env" not in table and "url" not in table:
+        if (secret := secret_key(table, "url")) and "url" in table:
+            yield "url", f"set either url or {secret}, not both"
+        elif not secret and "url" not in table:
             yield "url_env", f'missing: the environment variable that holds the address, or url = "{self.example_url}"'
         if not self.url:
             return

@@ -93,5 +93,5 @@ class TlsSettings(TlsFiles, ResourceSettings):
             try:
                 ClientTls(self.name, self.ca_file, self.cert_file, self.key_file).load()
             except ConfigurationError as error:
-                yield Finding("", error.message, warning=True)
+                yield Finding("", error.message, warning=True, unusable=True)
         yield from super().check(environment)

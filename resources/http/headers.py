@@ -8,7 +8,7 @@ from typing import Any
 
 from ..common.http_request import HEADER_NAME, HEADER_VALUE
 from ..common.settings import Kind, show
-from ..common.shared_settings import VARIABLE
+from ..common.shared_settings import SECRET_FILE, VARIABLE
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -54,5 +54,14 @@ def _parse_variables(table: Any, folder: Path) -> Headers:
     return headers
 
 
+def _parse_files(table: Any, folder: Path) -> Headers:
+    return tuple((name, SECRET_FILE.parse(path, folder)) for name, path in _parse(table))
+
+
 HEADERS = Kind("table of headers", lambda table, _folder: _parse(table, secret=["authorization"]), text=False)
-HEADER_VARIABLES = Kind("table of environment variables", _parse_variables, text=False)
+HEADER_VARIABLES = Kind(
+    "table of environment variables",
+    _parse_variables,
+    text=False,
+    from_file=Kind("table of paths", _parse_files, text=False),
+)

@@ -13,7 +13,7 @@ from ..common.errors import misconfigured
 from ..common.http_client import uses_tls
 from ..common.registration import Finding
 from ..common.settings import BOOL, DURATION, NAME, choice, count, setting, size
-from ..common.shared_settings import VARIABLE, http_url, parse_http_url
+from ..common.shared_settings import VARIABLE, http_url, parse_http_url, secret_key
 from ..common.tls import TlsSettings
 from .adapter import HttpResource
 from .answer import CONFLICTS
@@ -82,16 +82,17 @@ class Settings(TlsSettings):
     )
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        if "url" not in table and "url_env" not in table:
+        if "url" not in table and not secret_key(table, "url"):
             yield "url", "missing: https://host/path that every path is added to, or url_env"
         for key in ("url", "forward_proxy"):
-            if key in table and f"{key}_env" in table:
-                yield key, f"set either {key} or {key}_env, not both"
+            if key in table and (secret := secret_key(table, key)):
+                yield key, f"set either {key} or {secret}, not both"
         taken = {self.key_header.lower(): "the operation id (key_header)"}
         if self.authorization_env:
-            taken[self.authorization_header.lower()] = "the value of authorization_env"
+            taken[self.authorization_header.lower()] = f"the value of {secret_key(table, 'authorization')}"
         effects = {f"effects.{name}.headers": effect.headers for name, effect in self.effects.items()}
-        for key, headers in {"headers": self.headers, "headers_env": self.headers_env, **effects}.items():
+        secret = secret_key(table, "headers")
+        for key, headers in {"headers": self.headers, secret: self.headers_env, **effects}.items():
             for name, _ in headers:
                 if name.lower() in taken:
                     yield key, f"{name} already carries {taken[name.lower()]}"

@@ -135,6 +135,10 @@ class PythonResource(LocalFenceAdapter):
         # Imports execute user code and may block.
         await asyncio.get_running_loop().run_in_executor(self._threads, self._load)
 
+    def take_over(self, previous: PythonResource) -> None:
+        """Handlers that have outlived their attempt keep running through a reload, and their retries must know."""
+        self._on_threads, self._overruns = previous._on_threads, previous._overruns
+
     async def close(self) -> None:
         """Does not wait for running plain handlers, since a thread cannot be stopped. Safe to call twice."""
         threads, self._threads = self._threads, None

@@ -107,4 +107,4 @@ class Settings(ResourceSettings):
                 if function:
                     load_handler(function)
             except ValueError as error:
-                yield Finding(key, f"{role} {function!r}: {error}", warning=True)
+                yield Finding(key, f"{role} {function!r}: {error}", warning=True, unusable=True)

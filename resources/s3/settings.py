@@ -9,6 +9,7 @@ from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ..common.http_client import uses_tls
 from ..common.ledger import Ledger
+from ..common.secret_files import SecretFile
 from ..common.settings import DURATION, NAME, TEXT, setting, size
 from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
 from ..common.tls import TlsSettings
@@ -78,6 +79,8 @@ class Settings(BoundedLedgerSettings, TlsSettings):
         return place, Credentials(*keys, self._session_token(environment, keys[0]))
 
     def _session_token(self, environment: Mapping[str, str], access_key: str) -> str:
+        if isinstance(self.session_token_env, SecretFile):
+            return self.secret(environment, self.session_token_env)
         if self.session_token_env:
             return environment.get(self.session_token_env, "")
         # A store with keys of its own must not be sent the token of this machine's session at Amazon. Amazon's

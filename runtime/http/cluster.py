@@ -14,6 +14,7 @@ from starlette.responses import StreamingResponse
 
 from ...raft.api.cluster import Events, GetEvents, Leader, TransferLeader
 from ...raft.api.method import Int64, to_wire
+from ...raft.api.reload import Reloaded, ReloadNode
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CommandInvalid, FencepostError
 from .backend import Session
@@ -59,6 +60,12 @@ class Transfer(Input, frozen=True):
     target: str = ""
 
 
+class Reload(Input, frozen=True):
+    """With `dry_run`, the file is checked and compared, but nothing changes."""
+
+    dry_run: bool = False
+
+
 async def get_cluster(call: Call) -> Any:
     """Show the status of every member. Needs no leader."""
     own, others = await call.session.read_all(GetStatus())
@@ -74,6 +81,11 @@ async def get_cluster(call: Call) -> Any:
 async def transfer_leader(call: Call) -> Any:
     """Transfer leadership."""
     return await call.ask(TransferLeader)
+
+
+async def reload_node(call: Call) -> Any:
+    """Make the node that receives this request read its configuration again."""
+    return await call.ask(ReloadNode)
 
 
 async def get_events(call: Call) -> Any:
@@ -128,5 +140,6 @@ _RESUME = {"Last-Event-ID": "Resume after this event, on any node."}
 OPERATIONS = (
     Operation("GET", "/v1/cluster", get_cluster, Cluster),
     Operation("POST", "/v1/cluster/transfer", transfer_leader, Leader, body=Transfer),
+    Operation("POST", "/v1/node/reload", reload_node, Reloaded, body=Reload),
     Operation("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),
 )

@@ -33,38 +33,68 @@ class SourceCoordinator(LoopObserver):
     def __init__(
         self, sources: Mapping[str, Source], cluster_id: str, effects: EffectsCoordinator, service: ClientService
     ) -> None:
-        self._sources = sources
+        self._sources = dict(sources)
         self._cluster_id = cluster_id
         self._effects = effects
         self._service = service
         self._runtime: ThreadRuntime | None = None
         self._tenure: Tenure | None = None
-        self._deposed: Future[None] = Future()
+        self._replacements_seen = -1
+        self._known_effects: set[str] = set()
+        self._stops: dict[str, Future[None]] = {}
+        """Cancelling one stops that source's relay."""
         self._progress: dict[str, Progress] = {}
         self._relayed_before: Counter[str] = Counter()
 
+    def redefine(self, sources: Mapping[str, Source | None]) -> None:
+        """Add or replace sources, or with None remove them. A relay may be interrupted at any step."""
+        for name, source in sources.items():
+            self._stop(name)
+            if source is None:
+                del self._sources[name]
+            else:
+                self._sources[name] = source
+
     def before_turn_ends(self, now: int) -> None:
-        if (tenure := self._effects.acting) is not self._tenure:
+        if not self._sources:
+            return
+        tenure, replacements = self._effects.acting, self._effects.replacements
+        if tenure is not self._tenure:
             self.stopped()
-            if tenure is not None:
-                self._start(tenure)
+            self._tenure = tenure
+        if tenure is None:
+            return
+        if replacements.count != self._replacements_seen:
+            self._replacements_seen = replacements.count
+            resources = self._effects.status()
+            effects = {scope(name, effect) for name, each in resources.items() for effect in each["effects"]}
+            if effects != self._known_effects:  # A relay's claim lets the rows of new effects through.
+                self._known_effects = effects
+                for name in list(self._progress):
+                    self._stop(name)
+        if len(self._progress) < len(self._sources):
+            for name in [name for name in self._sources if name not in self._progress]:
+                self._start(name, tenure)
 
     def stopped(self) -> None:
-        self._deposed.cancel()
-        self._relayed_before.update({name: each.relayed for name, each in self._progress.items()})
-        self._tenure, self._progress = None, {}
+        for name in list(self._progress):
+            self._stop(name)
+        self._tenure = None
 
-    def _start(self, tenure: Tenure) -> None:
+    def _stop(self, name: str) -> None:
+        if name in self._progress:
+            self._stops.pop(name).cancel()
+            self._relayed_before[name] += self._progress.pop(name).relayed
+
+    def _start(self, name: str, tenure: Tenure) -> None:
         loop = asyncio.get_running_loop()
         new_loop = type(loop) if type(loop).__module__ == "uvloop" else asyncio.new_event_loop
         self._runtime = self._runtime or ThreadRuntime(loop, new_loop=new_loop)
-        self._tenure, self._deposed = tenure, Future()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
-        effects = {scope(name, effect) for name, each in self._effects.status().items() for effect in each["effects"]}
-        for name, source in self._sources.items():
-            relay = Relay(name, source.connect, owner, effects, Intake(self._service, tenure.authority.valid), loop)
-            self._progress[name] = relay.progress
-            self._runtime.run(partial(_run, relay, self._deposed), _ended)
+        intake = Intake(self._service, tenure.authority.valid)
+        relay = Relay(name, self._sources[name].connect, owner, self._known_effects, intake, loop)
+        self._progress[name], self._stops[name] = relay.progress, Future()
+        self._runtime.run(partial(_run, relay, self._stops[name]), _ended)
 
     def status(self) -> dict[str, dict[str, Any]]:
         body = {}
@@ -86,11 +116,11 @@ class SourceCoordinator(LoopObserver):
             await self._runtime.close()
 
 
-async def _run(relay: Relay, deposed: Future[None]) -> None:
+async def _run(relay: Relay, stop: Future[None]) -> None:
     """Cancels the relay once, and waits until it has closed its connections."""
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(relay.run())
-        await asyncio.wrap_future(deposed)
+        await asyncio.wrap_future(stop)
 
 
 def _ended(result: None, error: BaseException | None) -> None:

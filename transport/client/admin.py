@@ -38,6 +38,7 @@ from .loops import Engines
 
 if TYPE_CHECKING:
     from ...raft.api.members import Member, Membership
+    from ...raft.api.reload import Reloaded
     from ...raft.api.status import Status
     from .backup import Backup
 
@@ -117,6 +118,15 @@ class AdminClient:
         from ...raft.api.status import GetStatus
 
         return await self.ask(GetStatus(), endpoint=endpoint, timeout_s=timeout_s)
+
+    async def reload(self, endpoint: str, *, dry_run: bool = False, timeout_s: Duration | None = None) -> Reloaded:
+        """Make the node at ``endpoint`` read its configuration again, and return what changed.
+
+        Raises :class:`ConfigurationError` if its file is invalid, which changes nothing, or :class:`NoEndpoint`.
+        """
+        from ...raft.api.reload import ReloadNode
+
+        return await self.ask(ReloadNode(dry_run), endpoint=endpoint, timeout_s=timeout_s)
 
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
         """The voters and learners, as the leader sees them. Raises :class:`NoLeader` or :class:`NoEndpoint`."""

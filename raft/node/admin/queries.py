@@ -53,6 +53,8 @@ class NodeQueries:
     machine: OutboxMachine
     identity: dict[str, Any]
     """Copied into every status."""
+    reloadable: Callable[[], dict[str, Any]]
+    """The fields of the status that a reload changes."""
     links: Callable[[], dict[str, dict[str, Any]]]
     resources: Callable[[], dict[str, Any]]
     readiness: Callable[[dict[str, Any]], dict[str, api.Check]]
@@ -83,6 +85,7 @@ class NodeQueries:
         election = self.machine.elections[-1] if self.machine.elections else None
         return api.Status(
             **self.identity,
+            **self.reloadable(),
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,

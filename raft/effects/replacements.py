@@ -1,0 +1,87 @@
+"""Adds, replaces and removes resources while the node runs. Other resources are not affected.
+
+A new leader may take over unfinished attempts because its token is higher. A replacement keeps the token, so neither
+the fence nor the activation entry separates the old adapter's attempts from the new one's. The old adapter therefore
+drains first: it starts nothing more, and is replaced only when every call has returned and every outcome is applied.
+At that point the replicated state describes each command completely, and the new queue is filled from it.
+
+An attempt that timed out may still reach the target afterwards. That is no different from any retry within a term.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ..logs import get_logger
+from ..ports import Resource
+from .batch import text_of
+from .context import Definition, EffectsContext, ManagedResource
+from .measures import ResourceMeasures
+from .tenure import Tenure
+from .timeouts import ANSWER_TIMEOUT_S, bounded
+
+_LOG = get_logger("fencepost.effects")
+
+
+class Replacements:
+    """Keeps ``resources`` and ``measures``, which other parts of the node read, in step with the context."""
+
+    def __init__(
+        self, context: EffectsContext, resources: dict[str, Resource], measures: dict[str, ResourceMeasures]
+    ) -> None:
+        self._context = context
+        self._resources = resources
+        self._measures = measures
+        self.waiting: dict[str, Definition | None] = {}
+        """What each draining resource is to become. None removes it."""
+        self.count = 0
+        """Finished replacements."""
+
+    def request(self, name: str, definition: Definition | None) -> None:
+        if superseded := self.waiting.get(name):
+            self._close(superseded.resource)
+        self.waiting[name] = definition
+        if managed := self._context.resources.get(name):
+            managed.outgoing = True
+
+    def advance(self, tenure: Tenure | None) -> None:
+        """Replace the resources that have drained."""
+        for name in list(self.waiting):
+            old, session = self._context.resources.get(name), tenure.session(name) if tenure else None
+            # A call may also be left over from an earlier tenure.
+            if (old and old.executing) or (session and (session.claiming or not session.dispatcher.idle)):
+                continue
+            self._replace(name, old, self.waiting.pop(name))
+            if tenure is not None:
+                tenure.renew(name)
+
+    def _replace(self, name: str, old: ManagedResource | None, new: Definition | None) -> None:
+        context = self._context
+        if new is None:
+            context.resources.pop(name, None)
+            self._resources.pop(name, None)
+        else:
+            measures = self._measures.setdefault(name, ResourceMeasures(context.clock.monotonic_ns))
+            context.stale_refusals.setdefault(name, 0)
+            context.resources[name] = ManagedResource(*new, measures)
+            self._resources[name] = new.resource
+        if old is not None:
+            self._close(old.resource, successor=new.resource if new else None)
+        self.count += 1
+        _LOG.info("resource_reloaded", resource=name, change="removed" if not new else "changed" if old else "added")
+
+    def _close(self, resource: Resource, successor: Resource | None = None) -> None:
+        """Work starts in the order in which it is submitted, so the handover comes before the successor's claim."""
+
+        async def close() -> None:
+            if type(successor) is type(resource) and (take_over := getattr(successor, "take_over", None)):
+                take_over(resource)
+            async with bounded(ANSWER_TIMEOUT_S, f"resource {resource.name!r} when it was closed"):
+                await resource.close()
+
+        self._context.runtime.run(close, partial(_closed, resource.name))
+
+
+def _closed(name: str, _: None, error: BaseException | None) -> None:
+    if error is not None:
+        _LOG.warning("resource_not_closed", resource=name, error=text_of(error))

@@ -1,0 +1,64 @@
+"""Secrets from files. Wherever a setting ``NAME_env`` names an environment variable, ``NAME_file`` may name a file.
+
+Both fill the same field, and :func:`read_secret` reads either. A node makes a resource or source anew when one of its
+files changes, so no kind has to know about files.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import stat
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from ...raft.values import decode_text
+
+SECRET_BYTES_MAX = 64 << 10
+
+
+class SecretFile(str):
+    """The path of a secret's file, in a field that otherwise holds the name of a variable."""
+
+    __slots__ = ()
+
+
+def read_secret(environment: Mapping[str, str], place: str) -> str:
+    """The value of a variable, or a file's text without surrounding space. Raises ValueError, which quotes neither."""
+    if not isinstance(place, SecretFile):
+        if not environment.get(place):
+            raise ValueError(f"the environment variable {place} is not set")
+        return environment[place]
+    try:
+        status = Path(place).stat()
+        if not stat.S_ISREG(status.st_mode):
+            raise ValueError("it is not a regular file")  # A pipe could not be read again.
+        if status.st_size > SECRET_BYTES_MAX:
+            raise ValueError(f"it is larger than {SECRET_BYTES_MAX} bytes")
+        secret = decode_text(Path(place).read_bytes()).strip()
+    except (OSError, ValueError) as error:
+        raise ValueError(f"cannot read the file {place}: {getattr(error, 'strerror', None) or error}") from None
+    if not secret:
+        raise ValueError(f"the file {place} is empty")
+    return secret
+
+
+def secret_files(value: object) -> Iterator[SecretFile]:
+    """The files that settings refer to, at any depth."""
+    if isinstance(value, SecretFile):
+        yield value
+    elif dataclasses.is_dataclass(value):
+        yield from secret_files([getattr(value, field.name, None) for field in dataclasses.fields(value)])
+    elif isinstance(value, Mapping | tuple | list):
+        for each in value.values() if isinstance(value, Mapping) else value:
+            yield from secret_files(each)
+
+
+def file_contents(settings: object) -> tuple[str, ...]:
+    """What the secret files of these settings hold now, for comparison. An unusable file counts as empty."""
+    contents = []
+    for file in secret_files(settings):
+        try:
+            contents.append(read_secret({}, file))
+        except ValueError:
+            contents.append("")
+    return tuple(contents)

@@ -1,0 +1,54 @@
+"""Compares a node's running configuration with the one in its file."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Any
+
+from ..raft.core.errors import ConfigurationError
+from ..resources.common.settings import settings_of
+from .config import SECTIONS, NodeConfiguration
+
+_READ_ONCE = ("cluster.join", "cluster.incarnation", "cluster.initial_level")
+"""A restart would not apply these either."""
+
+
+def applicable(running: NodeConfiguration, read: NodeConfiguration) -> tuple[NodeConfiguration, list[str]]:
+    """``running`` with every change that a reload applies, and the names of the settings that need a restart.
+
+    Raises :class:`ConfigurationError` if the file describes another node.
+    """
+    if (read.cluster.id, read.node.id) != (running.cluster.id, running.node.id):
+        raise ConfigurationError(
+            f"the file is for node {read.node.id} of cluster {read.cluster.id}, "
+            f"but this is node {running.node.id} of cluster {running.cluster.id}"
+        )
+    node = replace(running.node, log_level=read.node.log_level, definitions=read.node.definitions)
+    wanted = replace(running, node=node, peers=read.peers, resources=read.resources, sources=read.sources)
+    differing = [
+        f"{section}.{key}"
+        for section, kind in SECTIONS.items()
+        for key, (field, _) in settings_of(kind).items()
+        if getattr(getattr(wanted, section), field) != getattr(getattr(read, section), field)
+    ]
+    return wanted, [key for key in differing if key not in _READ_ONCE]
+
+
+def parts_of(configuration: NodeConfiguration) -> dict[str, Any]:
+    """What a reload can change, by its name in the file."""
+    return {
+        **{f"resources.{name}": each for name, each in configuration.resources.items()},
+        **{f"sources.{name}": each for name, each in configuration.sources.items()},
+        **{f"peers.{name}": each for name, each in configuration.peers.items()},
+        "node.log_level": configuration.node.log_level,
+    }
+
+
+def only(configuration: NodeConfiguration, parts: Collection[str]) -> NodeConfiguration:
+    """The configuration without the resources and sources that are not among ``parts``."""
+    return replace(
+        configuration,
+        resources={name: each for name, each in configuration.resources.items() if f"resources.{name}" in parts},
+        sources={name: each for name, each in configuration.sources.items() if f"sources.{name}" in parts},
+    )

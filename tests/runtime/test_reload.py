@@ -1,0 +1,260 @@
+"""Reloads, secrets from files and the check at start, on one composed node."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.raft.core.errors import ConfigurationError
+from fencepost.raft.outbox.codec import Command
+from fencepost.raft.ports import Wait
+from fencepost.runtime import reload
+from fencepost.runtime.config_file import load
+from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.sources.sqlite import SCHEMA
+from fencepost.transport.client.api import Client
+
+from ..waiting import eventually_async
+
+HANDLERS = """
+import threading
+calls, release = [], threading.Event()
+
+def old(context, payload):
+    calls.append(("old", context.operation_id))
+    if payload == "slow":
+        release.wait(30)
+    return "old"
+
+def new(context, payload):
+    calls.append(("new", context.operation_id))
+    return "new"
+"""
+
+
+def python(name: str, handler: str = "old", effect: str = "run", more: str = "") -> str:
+    return (
+        f'[resources.{name}]\nkind = "python"\nguarantee = "keyed"\n{more}\n'
+        f'effects.{effect}.handler = "reloaded_handlers:{handler}"\n'
+    )
+
+
+class Alone:
+    """A cluster of one, whose resources are in a shared file."""
+
+    def __init__(self, folder: Path, peer: str) -> None:
+        self.folder = folder
+        host, _, port = peer.rpartition(":")
+        self.address = f"{host}:{int(port) + 100}"
+        self.own = (
+            f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\nclient = "{self.address}"\n'
+            'definitions = "shared.toml"\n[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
+        )
+        self.node = None
+        self.client = Client([self.address])
+
+    def write(self, definitions: str) -> None:
+        (self.folder / "n1.toml").write_text(self.own)
+        (self.folder / "shared.toml").write_text(definitions)
+
+    async def start(self, definitions: str, *, lead: bool = True, overrides=()) -> None:
+        self.write(definitions)
+        self.node = ComposedNode(load(self.folder / "n1.toml", overrides=overrides))
+        await self.node.start()
+        if lead:
+            self.node.loop.campaign()
+
+    async def reload(self, definitions: str, **options):
+        self.write(definitions)
+        return await self.client.reload(self.address, **options)
+
+    async def run(self, name: str, resource: str, payload: bytes = b"1", effect: str = "run", wait=Wait.DONE):
+        return (await self.client.submit(Command(name, resource, effect, "lane", payload), wait=wait)).value
+
+    async def status(self):
+        return await self.client.status(endpoint=self.address)
+
+    @property
+    def handlers(self):
+        return sys.modules["reloaded_handlers"]
+
+
+async def until(holds):
+    async def look():
+        return holds()
+
+    await eventually_async(look, within_s=20, what="the change")
+
+
+@pytest.fixture
+async def alone(tmp_path, monkeypatch):
+    (tmp_path / "reloaded_handlers.py").write_text(HANDLERS)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(reload, "SECRET_POLL_S", 0.01)
+    with ExitStack() as reserved:
+        it = Alone(tmp_path, free_peer_addresses(["n1"], reserved=reserved)["n1"])
+        yield it
+        if handlers := sys.modules.pop("reloaded_handlers", None):
+            handlers.release.set()
+        await it.client.close()
+        if it.node is not None:
+            await it.node.close()
+
+
+async def test_a_changed_resource_drains_while_the_others_go_on(alone, monkeypatch):
+    monkeypatch.setattr(reload, "DRAIN_WAIT_S", 0)
+    await alone.start(python("pay") + python("mail"))
+    await alone.run("slow", "pay", b'"slow"', wait=Wait.COMMITTED)
+    await until(lambda: alone.handlers.calls)
+    mail, before = alone.node.resources["mail"], await alone.status()
+
+    result = await alone.reload(python("pay", "new") + python("mail"))
+    assert (result.changed, result.draining) == (["resources.pay"], ["resources.pay"])
+    await alone.client.submit(Command("behind", "pay", "run", "other", b"1"), wait=Wait.COMMITTED)
+    assert await alone.run("letter", "mail") == "old"
+    during = await alone.status()
+    assert during.resources["pay"].activation == "draining"
+    assert all(check.ok for check in during.readiness.values())
+
+    alone.handlers.release.set()
+    assert (await alone.client.get("behind", wait=True)).state == "succeeded"
+    assert alone.handlers.calls == [("old", "slow"), ("old", "letter"), ("new", "behind")]
+    assert alone.node.resources["mail"] is mail
+    assert during.term == before.term
+    assert during.definitions_digest == result.definitions_digest != before.definitions_digest
+
+
+async def test_commands_wait_for_their_resource_to_be_added_again(alone):
+    await alone.start(python("pay", more='before_activation = ["true"]'))
+    assert (await alone.reload(python("mail"), dry_run=True)).removed == ["resources.pay"]
+    assert await alone.run("first", "pay") == "old"
+    await alone.client.call("resource.pause", {"name": "pay"})
+    await alone.run("second", "pay", wait=Wait.COMMITTED)
+
+    result = await alone.reload(python("mail"))
+    assert (result.added, result.removed) == (["resources.mail"], ["resources.pay"])
+    assert await alone.run("letter", "mail") == "old"
+    await alone.client.call("resource.resume", {"name": "pay"})
+    assert (await alone.status()).undefined == {"pay": 1}
+
+    await alone.reload(python("pay", "new"))
+    assert await alone.run("second", "pay") == "new"
+
+
+async def test_a_retry_after_a_reload_waits_for_a_handler_that_overran(alone):
+    slow = 'timeout = "50ms"\nbackoff_max = "100ms"\n'
+    await alone.start(python("pay", more=slow))
+    await alone.run("slow", "pay", b'"slow"', wait=Wait.COMMITTED)
+    await until(lambda: alone.handlers.calls)
+    await alone.reload(python("pay", "new", more=slow))
+    (operation,) = alone.node.machine.pending["pay"].values()
+    attempt = operation.attempt
+    await until(lambda: operation.attempt > attempt + 1 or operation.state == "succeeded")
+    alone.handlers.release.set()
+    assert await alone.run("slow", "pay", b'"slow"') == "old"
+    assert alone.handlers.calls == [("old", "slow")]
+
+
+@pytest.mark.parametrize(
+    ("broken", "says"),
+    [
+        ("[resources.x\n", "shared.toml: not TOML"),
+        (python("x", more="concurency = 2"), "shared.toml:10: resources.x.concurency: unknown key"),
+        (python("x", "missing"), "reloaded_handlers has no function missing"),
+        ("[raft]\n", "shared.toml:7: raft: a file of definitions may only have"),
+        ('[sources.s]\nkind = "postgres"\nurl_file = "nowhere"\n', "nowhere: No such file"),
+    ],
+)
+async def test_an_invalid_file_changes_nothing_and_says_why(alone, broken, says):
+    await alone.start(python("pay"))
+    with pytest.raises(ConfigurationError, match="nothing was changed") as caught:
+        await alone.reload(python("pay", "new") + "\n" + broken)
+    assert says in "\n".join(caught.value.tried)
+    assert says in (await alone.status()).configuration.reload_error
+    assert await alone.run("order", "pay") == "old"
+    await alone.reload(python("pay"))
+    assert (await alone.status()).configuration.reload_error == ""
+
+
+async def test_settings_that_need_a_restart_are_named_and_flags_stay_in_force(alone):
+    await alone.start(python("pay"), overrides=["raft.heartbeat=30ms"])
+    alone.own = alone.own.replace('"30s"', '"20s"').replace('"20ms"', '"10ms"')
+    for _ in range(2):
+        assert (await alone.reload(python("pay", "new"))).needs_restart == ["raft.election_timeout"]
+    status = await alone.status()
+    assert status.configuration.needs_restart == ["raft.election_timeout"]
+    assert status.timing.election_timeout_ns == 30 * 10**9
+    assert await alone.run("order", "pay") == "new"
+
+    alone.own = alone.own.replace('id = "n1"', 'id = "n2"')
+    with pytest.raises(ConfigurationError) as caught:
+        await alone.reload(python("pay"))
+    assert "the file is for node n2" in caught.value.tried[0]
+
+
+async def test_a_new_source_starts_and_relays_rows_of_an_effect_that_is_added_later(alone):
+    with closing(sqlite3.connect(alone.folder / "shop.db", isolation_level=None)) as shop:
+        shop.executescript(SCHEMA)
+        insert = "INSERT INTO fencepost_outbox(operation_id, resource, effect, payload) VALUES (?, 'pay', ?, '1')"
+        shop.executemany(insert, [("order", "run"), ("refund", "undo")])
+    source = '[sources.shop]\nkind = "sqlite"\npath = "shop.db"\n'
+    await alone.start(python("pay"))
+    assert (await alone.reload(python("pay") + source)).added == ["sources.shop"]
+    await until(lambda: alone.handlers.calls == [("old", "order")])
+    await alone.reload(python("pay", "new", "undo") + source)
+    await until(lambda: alone.handlers.calls == [("old", "order"), ("new", "refund")])
+    await alone.reload(python("pay"))
+    assert (await alone.status()).sources == {}
+
+
+async def test_a_changed_secret_file_is_used_and_an_empty_one_is_not(alone):
+    async def echo_the_token(reader, writer):
+        with closing(writer):
+            head = (await reader.readuntil(b"\r\n\r\n1")).decode().lower()
+            seen.append([line for line in head.splitlines() if line.startswith(("authorization", "x-key"))])
+            writer.write(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}")
+
+    seen, token = [], alone.folder / "token"
+    async with await asyncio.start_server(echo_the_token, "127.0.0.1", 0) as server:
+        (alone.folder / "url").write_text(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}\n")
+        (alone.folder / "key").write_text("k1")
+        token.write_text("Bearer one\r\n", encoding="utf-8-sig")
+        await alone.start(
+            '[resources.api]\nkind = "http"\nurl_file = "url"\nauthorization_file = "token"\n'
+            'headers_file = { X-Key = "key" }\neffects.run.path = "/charges"\n'
+        )
+        await alone.run("1", "api")
+        token.write_text("")
+        await until(lambda: alone.node.reloader.status().problems)
+        assert "token is empty; the previous secret is still in use" in (await alone.status()).configuration.problems[0]
+        await alone.run("2", "api")
+        token.write_text("Bearer two")
+        await until(lambda: alone.node.effects.replacements.count)
+        await alone.run("3", "api")
+    assert [sorted(each) for each in seen] == [
+        [f"authorization: bearer {n}", "x-key: k1"] for n in ("one", "one", "two")
+    ]
+    assert (await alone.status()).configuration.problems == []
+
+
+@pytest.mark.parametrize("required", [True, False])
+async def test_a_node_with_a_broken_handler_starts_and_says_so_before_it_leads(alone, monkeypatch, required):
+    monkeypatch.setattr(reload, "RECHECK_S", 0.01)
+    (alone.folder / "reloaded_handlers.py").write_text("import renamed_module\n" + HANDLERS)
+    with capture_logs() as logs:
+        await alone.start(python("pay", more=f"required = {str(required).lower()}"), lead=False)
+    status = await alone.status()
+    assert "renamed_module" in status.configuration.problems[0]
+    assert ("definitions" in status.readiness) is required
+    assert [each["event"] for each in logs if each["log_level"] == "error"] == ["definition_unusable"]
+
+    (alone.folder / "reloaded_handlers.py").write_text(HANDLERS)
+    await until(lambda: not alone.node.reloader.status().problems)
+    assert "definitions" not in (await alone.status()).readiness
