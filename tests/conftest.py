@@ -7,6 +7,7 @@ import importlib
 import logging
 import os
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -84,6 +85,13 @@ def pytest_collection(session):
         gc.freeze()
         gc.set_threshold(20_000)  # As in a node process.
         gc.enable()
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Print one line for each reason to skip. pytest would print one for each place in the code."""
+    skipped = Counter(each.longrepr[2].removeprefix("Skipped: ") for each in terminalreporter.stats.get("skipped", ()))
+    for reason, count in sorted(skipped.items()):
+        terminalreporter.write_line(f"skipped {count}: {reason}", yellow=True)
 
 
 @pytest.fixture(autouse=True)
