@@ -106,6 +106,8 @@ resource = FencepostGroup(
     examples=("fencepost resource list", "fencepost resource mode ledger"),
     lazy={
         "list": ".commands.resource:list_resources",
+        "pause": ".commands.resource:pause",
+        "resume": ".commands.resource:resume",
         "fences": ".commands.resource:fences",
         "claim": ".commands.resource:claim",
         "release": ".commands.resource:release",
@@ -140,6 +142,7 @@ check = FencepostGroup(
     lazy={
         "live": ".commands.check:live",
         "ready": ".commands.check:ready",
+        "health": ".commands.check:health",
         "lag": ".commands.check:lag",
         "fences": ".commands.check:fences",
         "quorum-critical": ".commands.check:quorum_critical",

@@ -7,14 +7,16 @@ from typing import Any
 
 import click
 
+from ...raft.api.health import HealthState
 from ...raft.api.members import Member
 from ...raft.api.resources import GetFences
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound
 from ..app import Session, subcommand
 from ..output import token_text
+from . import health_notes
 from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
-from .completers import member_names
+from .completers import member_names, resource_names
 from .member import SILENT_S, is_responsive, members_of
 
 LAG_ENTRIES_MAX = 10_000
@@ -72,6 +74,26 @@ def ready(session: Session) -> None:
         if not check.ok or name.startswith(("leader", "resource."))
     ]
     _show(session, "ready", rows, "not ready", "fencepost wait --for ready")
+
+
+@subcommand(
+    examples=("fencepost check health", "fencepost check health ledger --allow degraded --allow paused"),
+    short_help="Whether resources and sources are healthy.",
+    help="Check the health of the named resources and sources, or of all. Exit code 8 if one is not ok, 4 if there "
+    "is no leader. A stale reading counts as its last state.",
+)
+@click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
+@click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
+def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None:
+    readings, passing = health_notes.of_all(session.ask(GetStatus())), (HealthState.OK, *allow)
+    if unknown := sorted(set(names) - {each.name for each in readings}):
+        raise NotFound(f"the leader has no resource or source {unknown[0]!r}", next_step="fencepost status")
+    rows = [
+        _row(f"{each.subject} {each.name}", each.state in passing, each.summary(session.render), health=each.health)
+        for each in readings
+        if not names or each.name in names
+    ]
+    _show(session, "health", rows, "not healthy", "fencepost status")
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------

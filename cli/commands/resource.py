@@ -1,13 +1,15 @@
-"""``fencepost resource list|fences|claim|release``: the protected resources, and their fences."""
+"""``fencepost resource list|pause|resume|fences|claim|release``: the protected resources, and their fences."""
 
 from __future__ import annotations
 
 import click
 
 from ...raft.api.method import to_wire
-from ...raft.api.resources import ClaimResource, GetFences, ReleaseResource
+from ...raft.api.resources import ClaimResource, GetFences, Paused, PauseResource, ReleaseResource, ResumeResource
 from ...raft.api.status import GetStatus
 from ..app import Session, confirm, dry_run_option, subcommand, yes_option
+from ..output import Column
+from . import health_notes
 from .completers import resource_names
 from .status_notes import guarantee_warnings
 
@@ -45,14 +47,54 @@ _LIST_COLUMNS = (
     "list",
     examples=("fencepost resource list", "fencepost resource list -o json"),
     short_help="List resources and their state.",
-    help="List the leader's resources with their guarantee, activation state, and the number of commands that are "
-    "pending, running, dead or in doubt.",
+    help="List the leader's resources with their health, guarantee, activation state, and the number of commands "
+    "that are pending, running, dead or in doubt.",
 )
 def list_resources(session: Session) -> None:
     status = session.ask(GetStatus())
     rows = [{"name": name, **to_wire(each)} for name, each in sorted(status.resources.items())]
-    session.render.show("ResourceList", {"items": rows}, _LIST_COLUMNS, rows="items")
+    render, readings = session.render, health_notes.of_resources(status)
+    labels = {each.name: each.label for each in readings}
+    columns: list[Column | str] = list(_LIST_COLUMNS)
+    # Scripts read TSV by position, so the newer column comes last there.
+    columns.insert(len(columns) if render.format == "tsv" else 3, Column("health", lambda row: labels[row["name"]]))
+    footer = list(health_notes.trouble_lines(readings, render))
+    render.show("ResourceList", {"items": rows}, columns, rows="items", footer=footer)
     for warning in guarantee_warnings(status):
+        render.warning(warning)
+
+
+_note = click.option("--note", default="", metavar="TEXT", help="The reason, recorded in the log.")
+
+
+@subcommand(
+    examples=("fencepost resource pause ledger", "fencepost resource pause ledger --note 'bank maintenance'"),
+    short_help="Start no more attempts at a resource.",
+    help="Start no more attempts at a resource until it is resumed, also after a failover or restart. Submissions "
+    "are still accepted. Attempts that have started run to their end; repeat the command to see whether any is left. "
+    "Deadlines and retry horizons keep running, and a warning names the first of each.",
+)
+@click.argument("name", shell_complete=resource_names)
+@_note
+def pause(session: Session, name: str, note: str) -> None:
+    _show_pause(session, session.ask(PauseResource(name, note)))
+
+
+@subcommand(
+    examples=("fencepost resource resume ledger", "fencepost resource resume ledger --note 'bank is back'"),
+    short_help="End the pause of a resource.",
+    help="End the pause of a resource. It starts with one call, and speeds up as calls succeed.",
+)
+@click.argument("name", shell_complete=resource_names)
+@_note
+def resume(session: Session, name: str, note: str) -> None:
+    _show_pause(session, session.ask(ResumeResource(name, note)))
+
+
+def _show_pause(session: Session, reply: Paused) -> None:
+    ids = Column("in flight ids", lambda row: " ".join(row.in_flight_ids))
+    session.render.show("ResourcePause", reply, ("resource", "paused", "changed", "waiting", "in flight", ids))
+    for warning in reply.warnings:
         session.render.warning(warning)
 
 

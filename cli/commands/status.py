@@ -13,6 +13,7 @@ from ...raft.api.status import Outbox, Status
 from ...raft.core.errors import FencepostError
 from ..app import Session, subcommand
 from ..output import Column, Renderer, retention_text
+from . import health_notes
 from . import status_notes as notes
 from .cluster_view import (
     STATUS_TIMEOUT_S,
@@ -45,7 +46,8 @@ _COLUMNS = (
 
 @subcommand(
     examples=("fencepost status", "fencepost status -o json"),
-    help="Show the nodes, the leader, blocked lanes and warnings. A leader is confirmed if it answers and either a "
+    help="Show the nodes, the leader, the health of resources and sources, blocked lanes and warnings. A leader is "
+    "confirmed if it answers and either a "
     "majority of voters name it or it holds its lease. Exit code 3 if no node answers, 4 if there is no leader.",
 )
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
@@ -87,6 +89,7 @@ def summarise(answers: Answers) -> dict[str, Any]:
         "blocked_lanes": notes.blocked_lanes(newest.resources if newest else {}),
         "feature_level": newest.feature_level if newest else 1,
         "supported_level": newest.supported_level if newest else 1,
+        "resources": newest.resources if newest else {},
         "sources": newest.sources if newest else {},
         "clock": newest.clock if newest else None,
     }
@@ -149,6 +152,7 @@ def _footer(answers: Answers, render: Renderer) -> Iterator[str]:
         yield f"commands: {outbox.operations:,} remembered, {outbox.forgotten:,} forgotten; retention {retention}"
     yield from level_lines(newest) if leader else ()
     yield from notes.tls_lines(nodes, render)
+    yield from health_notes.status_lines(newest, render)
     yield from notes.blocked_lane_lines(newest.resources)
     yield from notes.source_lines(newest.sources)
 

@@ -120,10 +120,10 @@ def source_lines(sources: Mapping[str, SourceStatus]) -> Iterator[str]:
         line = f"source {name}: {'no leader reports it' if each.state == 'follower' else each.state}"
         if each.backlog is not None:
             line += f", backlog {each.backlog:,}, oldest {_span(each.oldest_s or 0)}, refused {each.refused:,}"
-        yield f"{line}: {each.last_error}".removesuffix(": ")
+        yield line if each.health else f"{line}: {each.last_error}".removesuffix(": ")
         for row in each.refused_rows:
             yield f"  row {row.id}, lane {row.lane!r}: {row.error[:_ERROR_LENGTH_MAX]!r}"
-        if each.refused:
+        if each.refused and not each.health:  # Otherwise the remedy is shown with the health.
             yield "  in fencepost_outbox, correct each row and set its error to NULL, or delete it"
 
 

@@ -45,6 +45,21 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "Nothing is executed at {{ $labels.resource }}"}
+      - alert: FencepostResourceFailing
+        expr: max by (job, resource) (fencepost_resource_health{state="failing"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "All calls to {{ $labels.resource }} fail"}
+      - alert: FencepostResourceDegraded
+        expr: max by (job, resource) (fencepost_resource_health{state=~"degraded|failing"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "Calls to {{ $labels.resource }} keep failing or being throttled"}
+      - alert: FencepostResourcePaused
+        expr: max by (job, resource) (fencepost_resource_paused) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "Resource {{ $labels.resource }} has been paused for over fifteen minutes"}
       - alert: FencepostCommandsInDoubt
         expr: max by (job, resource) (fencepost_commands{state="in-doubt"}) > 0
         for: 5m

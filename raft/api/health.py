@@ -25,7 +25,7 @@ class Health(Struct, kw_only=True):
     """As the leader sees it. `stale` means that there has been no call for a minute, the last at `checked_ns`.
 
     The two rates cover the last minute. `oldest_id` is the first unfinished command that is due, and has been since
-    `oldest_ns`. `next_try_ns` is set while the whole resource waits.
+    `oldest_ns`. `next_try_ns` is set while the whole resource waits. A source counts rows as attempts.
     """
 
     state: HealthState

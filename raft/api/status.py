@@ -90,6 +90,7 @@ class SourceStatus(Struct):
     refused_rows: list[RefusedRow]
     relayed: int
     last_error: str
+    health: Health | None = None
 
 
 class Tls(Struct, omit_defaults=True):

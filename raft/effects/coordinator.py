@@ -287,12 +287,16 @@ class EffectsCoordinator:
     def explanation(self, operation: Operation) -> str:
         """Why an unfinished command has not finished, and when it is tried next. Never empty."""
         session = self._tenure.session(operation.resource) if self._tenure else None
-        now_ns = self._node_loop.cluster_time_ns() if session else self._machine.cluster_time_ns
+        now_ns = self.now_ns()
         return (
             own_reason(operation, now_ns)
             or self.waiting_reason(operation)
             or (session.queued_reason(operation, now_ns) if session else "only the leader knows what it waits for")
         )
+
+    def now_ns(self) -> int:
+        """Cluster time. A follower knows only that of its last applied entry."""
+        return self._node_loop.cluster_time_ns() if self._tenure else self._machine.cluster_time_ns
 
     def has_resource(self, name: str) -> bool:
         return name in self._resources

@@ -1,4 +1,4 @@
-"""The health of a resource, as its leader sees it. It is the same for all kinds, and never affects readiness."""
+"""The health of a resource or source, as the leader sees it. It never affects readiness."""
 
 from __future__ import annotations
 
@@ -37,24 +37,21 @@ class _Second:
 class HealthTracker:
     """Counts outcomes, derives the state from them, and logs each change once."""
 
-    def __init__(self, name: str, now_ns: int) -> None:
-        self._name = name
+    def __init__(self, name: str, now_ns: int, subject: str = "resource") -> None:
+        self._name, self._subject = name, subject
         self.state = HealthState.OK
         self._since_ns = self._checked_ns = now_ns
         self._seconds: deque[_Second] = deque(maxlen=WINDOW_S)
         self._rejections = 0
         self._last_call_failed = False
-        self._error = self._remedy = ""
+        self.last_error = self._remedy = ""
         self._error_ns: int | None = None
 
     def record(self, operations: Sequence[Operation], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
         """Count the outcomes of a call. Returns the last error among them, if any."""
-        self._checked_ns = now_ns
-        if not self._seconds or self._seconds[-1].number != now_ns // SECOND:
-            self._seconds.append(_Second(now_ns // SECOND))
-        second, error = self._seconds[-1], ""
         succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
-        second.attempts += succeeded
+        self.count(succeeded, 0, now_ns)
+        second, error = self._seconds[-1], ""
         self._last_call_failed = False
         for operation, outcome in zip(operations, outcomes, strict=True) if succeeded < len(outcomes) else ():
             if outcome.error:
@@ -69,8 +66,15 @@ class HealthTracker:
             self._rejections = 0
         return error
 
+    def count(self, attempts: int, errors: int, now_ns: int) -> None:
+        self._checked_ns = now_ns
+        if not self._seconds or self._seconds[-1].number != now_ns // SECOND:
+            self._seconds.append(_Second(now_ns // SECOND))
+        self._seconds[-1].attempts += attempts
+        self._seconds[-1].errors += errors
+
     def note_error(self, error: str, remedy: str, now_ns: int) -> None:
-        self._error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
+        self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
 
     def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
         """``failing``: nothing gets through. ``held``: the target asked for a pause. ``waiting``: commands wait."""
@@ -86,13 +90,17 @@ class HealthTracker:
             state = HealthState.DEGRADED
         else:
             state = HealthState.OK
+        self.enter(state, now_ns)
+
+    def enter(self, state: HealthState, now_ns: int) -> None:
         if state is not self.state:
             before, self.state, self._since_ns = self.state, state, now_ns
-            fields = {"resource": self._name, "health": state.value, "before": before.value}
+            fields = {self._subject: self._name, "health": state.value, "before": before.value}
+            event = "source_health_changed" if self._subject == "source" else "resource_health_changed"
             if state in (HealthState.OK, HealthState.PAUSED):
-                _LOG.info("resource_health_changed", **fields)
+                _LOG.info(event, **fields)
             else:
-                _LOG.warning("resource_health_changed", **fields, error=self._error, next_step=self._remedy)
+                _LOG.warning(event, **fields, error=self.last_error, next_step=self._remedy)
 
     def _is_stale(self, now_ns: int) -> bool:
         return now_ns - self._checked_ns > WINDOW_S * SECOND
@@ -106,7 +114,7 @@ class HealthTracker:
             since_ns=self._since_ns,
             checked_ns=self._checked_ns,
             stale=self._is_stale(now_ns) and self.state is not HealthState.PAUSED,
-            last_error=self._error,
+            last_error=self.last_error,
             last_error_ns=self._error_ns,
             remedy=self._remedy,
             attempts_per_s=round(attempts / span_s, 2),

@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 from uuid import UUID
 
+from ...raft.api.health import Health
+from ...raft.api.resources import Paused
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext
@@ -303,10 +305,8 @@ class Outbox:
         """
         if self._effects.get(effect.resource, {}).get(effect.name) is not effect:
             raise ConfigurationError(f"{effect!r} was defined on another outbox")
-        if self._submitter is None:
-            raise FencepostError("the outbox has no running node", next_step="async with Node(..., outbox=outbox)")
-        now_ns = self._submitter.clock.time_ns()
-        operation_id = new_operation_id(now_ns, self._submitter.entropy) if id is None else id_text(id)
+        now_ns = self._running.clock.time_ns()
+        operation_id = new_operation_id(now_ns, self._running.entropy) if id is None else id_text(id)
         command = Command(
             operation_id,
             effect.resource,
@@ -320,7 +320,31 @@ class Outbox:
             check_metadata(metadata)
             command = with_metadata(command, dict(metadata))  # A copy, because it is sent later.
         check_command(command)
-        return Handle(self._submitter, with_trace(command, current_trace()), effect, payload)
+        return Handle(self._running, with_trace(command, current_trace()), effect, payload)
+
+    # -- controls -----------------------------------------------------------------------------------
+
+    @at_home
+    async def pause(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
+        """As :meth:`Client.pause`, from any node."""
+        return await self._running.client.pause(resource, note=note, timeout_s=timeout_s)
+
+    @at_home
+    async def resume(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
+        """As :meth:`Client.resume`, from any node."""
+        return await self._running.client.resume(resource, note=note, timeout_s=timeout_s)
+
+    @at_home
+    async def health(self, *, timeout_s: Duration | None = None) -> dict[str, Health]:
+        """The health of each resource, as the leader sees it. Raises :class:`NoLeader`."""
+        status = await self._running.client.status(timeout_s=timeout_s)
+        return {name: each.health for name, each in status.resources.items() if each.health}
+
+    @property
+    def _running(self) -> Submissions:
+        if self._submitter is None:
+            raise FencepostError("the outbox has no running node", next_step="async with Node(..., outbox=outbox)")
+        return self._submitter
 
     # -- for the node -------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from ...raft.core.errors import Busy, FencepostError, NotFound
 from ...transport.gateway import Gateway
 from ...transport.http_messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http_port import HttpPort
-from . import cluster, commands, openapi, page, scopes
+from . import cluster, commands, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .metrics import scrape
@@ -36,7 +36,7 @@ from .view import ComposedView
 if TYPE_CHECKING:
     from ..node import ComposedNode
 
-OPERATIONS = (*commands.OPERATIONS, *cluster.OPERATIONS, *scopes.OPERATIONS)
+OPERATIONS = (*commands.OPERATIONS, *resources.OPERATIONS, *cluster.OPERATIONS, *scopes.OPERATIONS)
 _ROUTES = {
     path: (
         compile_path(path.replace("}", ":path}"))[0],

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import accumulate
+from typing import Any
 
 from prometheus_client.core import CollectorRegistry, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
+from ...raft.api.health import HealthState
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.measures import Seconds
@@ -194,6 +196,18 @@ def _commands(out: _Scrape, node: AssembledNode) -> None:
         oldest.add(age_ns / 1e9, resource=resource)
 
 
+def _health(out: _Scrape, subject: str, statuses: Mapping[str, Mapping[str, Any]]) -> None:
+    states = out.gauge(f"{subject}_health", f"On the leader: 1 for the {subject}'s health.")
+    stale = out.gauge(f"{subject}_health_stale", "On the leader: 1 if no call has confirmed the health for a minute.")
+    errors = out.gauge(f"{subject}_error_ratio", "On the leader: the share of errors in the last minute.")
+    for name, status in statuses.items():
+        if health := status["health"]:
+            for state in HealthState:
+                states.add(health["state"] == state.value, state=state.value, **{subject: name})
+            stale.add(health["stale"], **{subject: name})
+            errors.add(health["error_rate"], **{subject: name})
+
+
 def _resources(out: _Scrape, node: AssembledNode) -> None:
     activation = out.gauge("resource_activation", "1 for the resource's activation state on this node.")
     guarantee = out.gauge("resource_guarantee", "1 for the resource's current guarantee.")
@@ -202,7 +216,11 @@ def _resources(out: _Scrape, node: AssembledNode) -> None:
     would_reject = out.counter("would_reject", "Applied writes that enforce mode would have refused.")
     blocked = out.gauge("blocked_lanes", "Lanes blocked by their first command.")
     in_flight = out.gauge("resource_in_flight", "Attempts that are running or not yet recorded.")
-    for name, status in node.effects.status().items():
+    paused = out.gauge("resource_paused", "1 while an operator has paused the resource.")
+    statuses = node.effects.status()
+    _health(out, "resource", statuses)
+    for name, status in statuses.items():
+        paused.add(status["pause"] is not None, resource=name)
         for state in ActivationState:
             activation.add(status["activation"] == state.value, resource=name, state=state.value)
         guarantee.add(1, resource=name, kind=str(status["kind"]), guarantee=str(status["guarantee"]))
@@ -223,7 +241,9 @@ def _sources(out: _Scrape, node: AssembledNode) -> None:
         "refused": out.gauge("source_refused_rows", "Rows in the outbox table that have an error."),
     }
     up = out.gauge("source_up", "On the leader: 1 while it can relay the source.")
-    for name, status in node.sources.status().items():
+    statuses = node.sources.status()
+    _health(out, "source", statuses)
+    for name, status in statuses.items():
         if status["state"] != "follower":
             up.add(status["state"] == "active", source=name)
         for key, family in families.items():

@@ -9,12 +9,15 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, NamedTuple
 
+from ...raft.api.method import to_wire
 from ...raft.effects.coordinator import EffectsCoordinator
+from ...raft.effects.resource_session import ASSESS_NS
 from ...raft.effects.runtime import ThreadRuntime
 from ...raft.effects.tenure import Tenure
 from ...raft.logs import get_logger
 from ...raft.node.observers import LoopObserver
 from ...raft.node.service import ClientService
+from .health import SourceHealth
 from .intake import Intake
 from .relay import Progress, Relay
 from .table import Owner, Table, scope
@@ -44,6 +47,8 @@ class SourceCoordinator(LoopObserver):
         self._stops: dict[str, Future[None]] = {}
         """Cancelling one stops that source's relay."""
         self._progress: dict[str, Progress] = {}
+        self._health: dict[str, SourceHealth] = {}
+        self._assess_at_ns = 0
         self._relayed_before: Counter[str] = Counter()
 
     def redefine(self, sources: Mapping[str, Source | None]) -> None:
@@ -75,6 +80,10 @@ class SourceCoordinator(LoopObserver):
         if len(self._progress) < len(self._sources):
             for name in [name for name in self._sources if name not in self._progress]:
                 self._start(name, tenure)
+        if now >= self._assess_at_ns:
+            self._assess_at_ns = now + ASSESS_NS
+            for health in self._health.values():
+                health.assess(self._effects.now_ns())
 
     def stopped(self) -> None:
         for name in list(self._progress):
@@ -84,6 +93,7 @@ class SourceCoordinator(LoopObserver):
     def _stop(self, name: str) -> None:
         if name in self._progress:
             self._stops.pop(name).cancel()
+            del self._health[name]
             self._relayed_before[name] += self._progress.pop(name).relayed
 
     def _start(self, name: str, tenure: Tenure) -> None:
@@ -94,13 +104,14 @@ class SourceCoordinator(LoopObserver):
         intake = Intake(self._service, tenure.authority.valid)
         relay = Relay(name, self._sources[name].connect, owner, self._known_effects, intake, loop)
         self._progress[name], self._stops[name] = relay.progress, Future()
+        self._health[name] = SourceHealth(name, relay.progress, self._effects.now_ns())
         self._runtime.run(partial(_run, relay, self._stops[name]), _ended)
 
     def status(self) -> dict[str, dict[str, Any]]:
         body = {}
         for name, source in self._sources.items():
             progress = self._progress.get(name) or Progress("follower" if self._effects.token is None else "waiting")
-            survey = progress.survey
+            survey, health = progress.survey, self._health.get(name)
             body[name] = {
                 "kind": source.kind,
                 "state": progress.state,
@@ -108,6 +119,7 @@ class SourceCoordinator(LoopObserver):
                 "refused_rows": [_refused_row(*row) for row in survey.refused_rows] if survey else [],
                 "relayed": self._relayed_before[name] + progress.relayed,
                 "last_error": progress.last_error,
+                "health": to_wire(health.reading(self._effects.now_ns())) if health else None,
             }
         return body
 

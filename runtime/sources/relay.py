@@ -39,7 +39,12 @@ class Progress:
 
     state: str = "waiting"
     last_error: str = ""
+    failure: tuple[str, str] = ("", "")
+    """The last error, and its remedy."""
+    reads: int = 0
     relayed: int = 0
+    errors: int = 0
+    """Refused rows and failed reads."""
     survey: Survey | None = None
 
 
@@ -89,6 +94,7 @@ class Relay:
         empty_reads = 0
         while True:
             found, more = await self.step()
+            self.progress.reads += 1
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source active", source=self._name)
@@ -108,6 +114,7 @@ class Relay:
         while (outcome := await self._on_node(self._intake.submit, batch)) is None:  # noqa: ASYNC110 - a retry
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)
+        self.progress.errors += len(outcome.refused)
         for row, index in outcome.committed:
             self._window.add(row, index)
             self._undeleted.add(row[:2])
@@ -161,9 +168,12 @@ class Relay:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), self._node_loop))
 
     def _failed(self, error: Exception) -> None:
-        text = f"{type(error).__name__}: {error}"
+        message, remedy = f"{type(error).__name__}: {error}", ""
         if isinstance(error, FencepostError):
-            text = f"{error.message}; {error.next_step}".removeprefix(f"source {self._name!r}: ").removesuffix("; ")
+            message, remedy = error.message.removeprefix(f"source {self._name!r}: "), error.next_step
+        text = f"{message}; {remedy}".removesuffix("; ")
+        self.progress.failure = (message, remedy or "check the database and the source's settings")
         if text != self.progress.last_error:
             _LOG.warning("source unavailable", source=self._name, error=text)
         self.progress.state, self.progress.last_error = "unavailable", text
+        self.progress.errors += 1

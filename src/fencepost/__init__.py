@@ -21,7 +21,9 @@ __version__ = "0.3.0"
 
 if TYPE_CHECKING:
     from .raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, Transition
+    from .raft.api.health import Health, HealthState
     from .raft.api.members import Member, Membership
+    from .raft.api.resources import Paused
     from .raft.api.status import Status
     from .raft.coordination.token import ScopeToken
     from .raft.core.command_state import CommandState
@@ -145,6 +147,8 @@ __all__ = [
     "Guarantee",
     "Handle",
     "HandshakeRefused",
+    "Health",
+    "HealthState",
     "Leader",
     "Leadership",
     "LeadershipLost",
@@ -170,6 +174,7 @@ __all__ = [
     "Outbox",
     "Outcome",
     "OutcomeUnknown",
+    "Paused",
     "Permanent",
     "PermissionDenied",
     "ProposalRetention",
@@ -240,6 +245,8 @@ _HOMES = {
     "LeaseState": "transport.client.claim",
     "LevelTooLow": "raft.core.level",
     "LogEntry": "runtime.embedding.values",
+    "Health": "raft.api.health",
+    "HealthState": "raft.api.health",
     "Member": "raft.api.members",
     "Membership": "raft.api.members",
     "Node": "runtime.embedding.node",
@@ -252,6 +259,7 @@ _HOMES = {
     "PythonEffect": "resources.python.adapter",
     "PythonResource": "resources.python.adapter",
     "QueryResult": "raft.ports",
+    "Paused": "raft.api.resources",
     "QueryStatus": "raft.ports",
     "Resource": "raft.ports",
     "Retention": "runtime.embedding.envelope",

@@ -39,6 +39,7 @@ from .loops import Engines
 if TYPE_CHECKING:
     from ...raft.api.members import Member, Membership
     from ...raft.api.reload import Reloaded
+    from ...raft.api.resources import Paused
     from ...raft.api.status import Status
     from .backup import Backup
 
@@ -127,6 +128,23 @@ class AdminClient:
         from ...raft.api.reload import ReloadNode
 
         return await self.ask(ReloadNode(dry_run), endpoint=endpoint, timeout_s=timeout_s)
+
+    async def pause(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
+        """Start no more attempts at a resource until :meth:`resume`, on any leader. Submissions are still accepted.
+
+        The reply names the attempts that had already started, and warns of deadlines and retry horizons, which keep
+        running. It is safe to repeat. Raises :class:`NotFound`, :class:`NoLeader`, :class:`NoEndpoint` or
+        :class:`OutcomeUnknown`.
+        """
+        from ...raft.api.resources import PauseResource
+
+        return await self.ask(PauseResource(resource, note), timeout_s=timeout_s)
+
+    async def resume(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
+        """End the pause of a resource. Raises what :meth:`pause` does."""
+        from ...raft.api.resources import ResumeResource
+
+        return await self.ask(ResumeResource(resource, note), timeout_s=timeout_s)
 
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
         """The voters and learners, as the leader sees them. Raises :class:`NoLeader` or :class:`NoEndpoint`."""

@@ -112,6 +112,8 @@ class SyncClient:
     redrive = _blocking(Client.redrive)
     resolve = _blocking(Client.resolve)
     discard = _blocking(Client.discard)
+    pause = _blocking(Client.pause)
+    resume = _blocking(Client.resume)
     ask = _blocking(Client.ask)
     ask_all = _blocking(Client.ask_all)
     backup = _blocking(Client.backup)

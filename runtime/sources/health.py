@@ -1,0 +1,43 @@
+"""The health of a source, derived on the node's loop from its relay's progress."""
+
+from __future__ import annotations
+
+from ...raft.api.health import Health, HealthState
+from ...raft.effects.health import HealthTracker
+from .relay import Progress
+
+_REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+
+
+class SourceHealth:
+    """A source is failing while it cannot be read, and degraded while it has refused rows."""
+
+    def __init__(self, name: str, progress: Progress, now_ns: int) -> None:
+        self._tracker = HealthTracker(name, now_ns, subject="source")
+        self._progress = progress
+        self._counts = (0, 0, 0)
+
+    def assess(self, now_ns: int) -> None:
+        progress, tracker, before = self._progress, self._tracker, self._counts
+        self._counts = (progress.reads, progress.relayed, progress.errors)
+        reads, relayed, errors = (new - old for new, old in zip(self._counts, before, strict=True))
+        if reads or errors:
+            tracker.count(relayed + errors, errors, now_ns)
+        survey, state = progress.survey, HealthState.OK
+        if progress.state == "unavailable":
+            state = HealthState.FAILING
+            if errors:
+                tracker.note_error(*progress.failure, now_ns)
+        elif survey and survey.refused_rows:
+            state, (row_id, *_, error) = HealthState.DEGRADED, survey.refused_rows[0]
+            text = f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode()
+            if text != tracker.last_error:
+                tracker.note_error(text, _REFUSED_REMEDY, now_ns)
+        tracker.enter(state, now_ns)
+
+    def reading(self, now_ns: int) -> Health:
+        self.assess(now_ns)
+        health, survey = self._tracker.reading(now_ns), self._progress.survey
+        if survey and survey.backlog:
+            health.oldest_ns = max(now_ns - int(max(survey.oldest_s, 0) * 1e9), 1)
+        return health
