@@ -46,9 +46,10 @@ _COLUMNS = (
 
 @subcommand(
     examples=("fencepost status", "fencepost status -o json"),
+    short_help="Show the nodes, the leader and the health of resources.",
     help="Show the nodes, the leader, the health of resources and sources, blocked lanes and warnings. A leader is "
-    "confirmed if it answers and either a "
-    "majority of voters name it or it holds its lease. Exit code 3 if no node answers, 4 if there is no leader.",
+    "confirmed if it answers and either a majority of voters name it or it holds its lease. "
+    "Exit code 3 if no node answers, 4 if there is no leader.",
 )
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
 @interval_option("1s")

@@ -71,6 +71,8 @@ class ResourceStatus(Struct, kw_only=True):
     pause: Pause | None = None
     reloading: bool = False
     """It is being drained or activated because its definition or secret has changed."""
+    states: dict[str, int] | None = None
+    """The number of remembered commands in each state."""
 
 
 class RefusedRow(Struct):

@@ -256,6 +256,7 @@ class EffectsCoordinator:
                 "blocked_lanes": {"count": 0, "lanes": []},
                 "dead": counts.get(OperationState.DEAD, 0),
                 "in_doubt": counts.get(OperationState.IN_DOUBT, 0),
+                "states": {state.value: counts.get(state, 0) for state in OperationState},
                 "stale_refusals": self.stale_refusals[name],
                 "fence_mode": seen_json(resource),
                 "last_error": "",

@@ -64,6 +64,7 @@ SPECIFIED = {
     "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
     "cluster upgrade", "source init",
     "debug storage-workload", "debug storage-recover",
+    "resource pause", "resource resume", "check health",
     "explain", "completion", "resource release",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
@@ -141,6 +142,9 @@ def cluster_for(arguments: list[str], shop: Cluster, folder: Path) -> Iterator[C
     elif group == "command" and verb in ORDER_STATES:
         with Cluster(folder, handlers=True) as cluster:
             cluster.add(ORDER_STATES[verb], "order-1001")
+            yield cluster
+    elif verb == "pause":
+        with Cluster(folder) as cluster:
             yield cluster
     elif verb == "step-down":
         with Cluster(folder, definitions="", election_timeout="150ms") as cluster:

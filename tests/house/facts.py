@@ -92,8 +92,9 @@ KINDS: dict[str, tuple[str, str]] = {
     "ResourceRelease": ("`resource release`", "resource, owner, token, holder, released, dry_run"),
     "ResourceList": (
         "`resource list`",
-        "`items`: name, kind, guarantee, activation, token, pending, in_flight, dead, in_doubt, last_error",
+        "`items`: name, kind, guarantee, activation, token, pending, in_flight, dead, in_doubt, last_error, health",
     ),
+    "ResourcePause": ("`resource pause`, `resume`", "paused, changed, waiting, in_flight, in_flight_ids, warnings"),
     "ResourceClaim": ("`resource claim`", "`resource`, `token`"),
     "ResourceFenceList": (
         "`resource fences`",

@@ -57,13 +57,14 @@ async def test_a_bad_row_holds_only_its_lane_until_it_is_repaired(shop):
         shown = (await asyncio.to_thread(run, "status", "--endpoints", shop.endpoint)).stdout
         assert "source shop: active, backlog 16" in shown
         assert "chrage" in shown
+        assert "source shop: degraded since" in shown
         shop.execute(
             """UPDATE fencepost_outbox SET error = NULL, effect = 'charge', operation_id = id,
             payload = lane WHERE error IS NOT NULL"""
         )
         await until(lambda: len(shop.charged) == 19)
         assert all(shop.charged.index(lane, 3) < shop.charged.index(100 + lane) for lane in range(8))
-        await shop.status(backlog=0, refused=0, oldest_s=0)
+        assert (await shop.status(backlog=0, refused=0, oldest_s=0))["health"]["state"] == "ok"
 
 
 async def test_bad_rows_without_a_lane_hold_nothing(shop):

@@ -1,0 +1,35 @@
+"""Health in ``status``, ``resource list`` and ``check health``, and ``resource pause|resume``."""
+
+from __future__ import annotations
+
+from .nodes import Cluster
+from .running import run, run_json
+
+
+def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) -> None:
+    to = ("--endpoints", fresh.endpoints)
+    assert "health: bank ok, ledger ok, mail ok" in run("status", *to).stdout
+    fresh.add("retry-wait", "a1", "b1")
+    fresh.until(lambda: fresh.nodes["n1"].effects.status()["mail"]["health"]["state"] == "failing", "mail fails")
+    error = fresh.get("b1")["error"]
+    for words in (("status",), ("resource", "list")):
+        shown = run(*words, *to).stdout
+        for part in ("resource mail: failing since", repr(error), "100% errors", "the oldest, a1,", "remedy: "):
+            assert part in shown
+    code, body = run_json("check", "health", "--allow", "degraded", *to)
+    assert (code, [row["name"] for row in body["items"] if not row["ok"]]) == (8, ["resource mail"])
+    assert run("check", "health", "ledger", *to).exit_code == 0
+    assert run("check", "health", "legder", *to).exit_code == 7
+    assert run("check", "ready", *to).exit_code == 0
+
+
+def test_a_pause_names_what_is_in_flight_and_fails_the_check(cluster: Cluster) -> None:
+    to = ("--endpoints", cluster.endpoints)
+    cluster.add("dispatched", "p1")
+    code, body = run_json("resource", "pause", "bank", "--note", "audit", *to)
+    assert (code, body["kind"], body["in_flight_ids"]) == (0, "ResourcePause", ["p1"])
+    assert "'audit'" in run("status", *to).stdout
+    assert [run("check", "health", *more, *to).exit_code for more in ((), ("--allow", "paused"))] == [8, 0]
+    assert run("resource", "resume", "bank", *to).exit_code == 0
+    assert not cluster.client.resume("bank").changed
+    assert run("check", "health", *to).exit_code == 0
