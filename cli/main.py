@@ -217,6 +217,7 @@ debug = FencepostGroup(
         "scope": scope,
         "log": log,
         "snapshot": snapshot,
+        "worker": ".commands.worker:worker",
         "proxy": ".commands.proxy:proxy",
         "wait": ".commands.wait:wait",
         "check": check,

@@ -361,7 +361,8 @@ class Resource(Protocol):
     :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
     for an outage. Other exceptions count against the command that causes them.
 
-    Five members are optional. ``remedy(error)``: what an operator can do about an outcome's error, or "".
+    Six members are optional. ``missing_effects``: those that the target cannot execute yet, for the status.
+    ``remedy(error)``: what an operator can do about an outcome's error, or "".
     ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
     deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.
     ``take_over(previous)``: after a reload, keeps state of the adapter of the same class that this one replaces, which

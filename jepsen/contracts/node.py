@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import gc
 import queue
 import sys
@@ -19,7 +18,6 @@ import structlog
 
 from ...raft.core.errors import DuplicateGeneration, FencepostError, Outcome, StaleLeader, WrongCluster
 from ...raft.core.token import FencingToken
-from ...raft.handlers import EffectContext
 from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from .steps import Ended, Stepper
@@ -68,13 +66,7 @@ def _drop(*_: Any) -> Any:
 
 
 _SILENCE = structlog.wrap_logger(None, processors=[_drop])
-
-
-class _Quiet(PythonResource):
-    """Drops the handler's logs, which would repeat the injected faults at every step."""
-
-    def _context(self, token: FencingToken, holder: str, attempt: Attempt, timeout_s: float) -> EffectContext:
-        return dataclasses.replace(super()._context(token, holder, attempt, timeout_s), log=_SILENCE)
+"""Drops the handler's logs, which would repeat the injected faults at every step."""
 
 
 class Call:
@@ -182,7 +174,7 @@ class Node:
             handler = cast("PythonEffect | Handler", handle if claimed is None else claimed.effect)
             effect = handler if isinstance(handler, PythonEffect) else PythonEffect(handler, int(self._bound_s * 1e9))
             forwards = claimed is not None and self._guarantee is Guarantee.FENCED
-            resource = _Quiet(
+            resource = PythonResource(
                 RESOURCE,
                 {self._effect: effect},
                 guarantee=self._guarantee,
@@ -190,6 +182,7 @@ class Node:
                 allow_duplicates=True,
                 horizon_ns=0,
                 claim=claimed.claim if claimed is not None and forwards else "",
+                log=_SILENCE,
             )
         self._resource = resource
         await resource.open()

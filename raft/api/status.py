@@ -55,6 +55,8 @@ class ResourceStatus(Struct, kw_only=True):
     guarantee: str
     guarantee_reason: str
     effects: list[str] | UnsetType = UNSET
+    missing_effects: list[str] | UnsetType = UNSET
+    """Present on the leader if the resource's service lacks some of its effects."""
     activation: str
     required: bool
     token: Token | None

@@ -265,6 +265,8 @@ class EffectsCoordinator:
             }
             if self._tenure is not None:
                 body[name].update(self._tenure.status(name))
+                if missing := getattr(resource, "missing_effects", ()):
+                    body[name]["missing_effects"] = sorted(missing)
         return body
 
     def waiting_reason(self, operation: Operation) -> str:

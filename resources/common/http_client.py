@@ -92,16 +92,23 @@ class HttpClient:
             await pool.close()
 
     async def request(
-        self, method: str, url: str, *, headers: Mapping[str, str], content: bytes | None = None, whole: bool = True
+        self,
+        method: str,
+        url: str,
+        *,
+        headers: Mapping[str, str],
+        content: bytes | None = None,
+        whole: bool = True,
+        answer_s: float = 0,
     ) -> Reply:
         """Send one request to the server. A body over the limit is an error with ``whole``, and is truncated without.
 
-        Raises :class:`NotSent` or :class:`NoAnswer`.
+        ``answer_s`` replaces the client's time limit for the answer. Raises :class:`NotSent` or :class:`NoAnswer`.
         """
         if self._pool is None:
             raise NotSent("not open")
         request = build_request(self._server, method, url, headers, content or b"")
-        reply = await self._pool.send(request, self._body_bytes_max)
+        reply = await self._pool.send(request, self._body_bytes_max, answer_s)
         if len(reply.body) <= self._body_bytes_max:
             return reply
         if whole:

@@ -60,7 +60,7 @@ class Pool:
         self._idle.clear()
         await asyncio.sleep(0)  # The transports close their sockets in the next turn of the loop.
 
-    async def send(self, request: Request, body_bytes_max: int) -> Reply:
+    async def send(self, request: Request, body_bytes_max: int, answer_s: float = 0) -> Reply:
         """Raises :class:`NotSent` or :class:`NoAnswer`."""
         if self._proxy is not None and not self._server.tls:
             # Without a tunnel, the proxy reads the request and needs the whole URL (RFC 9112, section 3.2.2).
@@ -69,7 +69,9 @@ class Pool:
         connection = await self._acquire()
         self._busy.add(connection)
         try:
-            return await connection.exchange(request.method, request.encoded(), self._answer_s, body_bytes_max)
+            return await connection.exchange(
+                request.method, request.encoded(), answer_s or self._answer_s, body_bytes_max
+            )
         finally:
             self._busy.remove(connection)
             if connection.reusable:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 from ...raft.core.errors import FenceError
 from ...raft.handlers import Permanent, Retryable
+from .around import AroundHook, await_within, call_within
 
 
 class HandlerCrashed(Exception):
@@ -21,9 +22,10 @@ class Interrupted(Exception):
 
 
 class Call:
-    """An async function runs on the current loop, a plain one on a thread."""
+    """An async function runs on the current loop, a plain one on a thread. Its first argument is its context."""
 
-    def __init__(self, function: Callable[..., Any], *arguments: Any) -> None:
+    def __init__(self, function: Callable[..., Any], *arguments: Any, around: Sequence[AroundHook] = ()) -> None:
+        self._around = around
         self._function = function
         self._arguments = arguments
         self._timeout: asyncio.Timeout | None = None
@@ -39,14 +41,18 @@ class Call:
         try:
             async with asyncio.timeout(timeout_s) as self._timeout:
                 if inspect.iscoroutinefunction(self._function):
-                    result = self._enter()
+                    result = self._enter(self._function, *self._arguments)
                 else:
-                    self.thread = threads.submit(self._enter)
+                    self.thread = threads.submit(
+                        self._enter, call_within, self._around, self._function, *self._arguments
+                    )
                     if track is not None:
                         track(self.thread)
                     result = await asyncio.wrap_future(self.thread)
                 # A plain function may also return a coroutine (functools.partial, an object with __call__).
-                return await _guarded(result) if inspect.isawaitable(result) else result
+                if inspect.isawaitable(result):
+                    return await _guarded(await_within(self._around, self._arguments[0], result))
+                return result
         except TimeoutError:
             why = "its leader was deposed" if self._revoked else f"no answer within {timeout_s:g} s"
             raise Interrupted(why) from None
@@ -66,9 +72,10 @@ class Call:
             self._revoked = True
             self._timeout.reschedule(0)
 
-    def _enter(self) -> Any:
+    @staticmethod
+    def _enter(function: Callable[..., Any], *arguments: Any) -> Any:
         try:
-            return self._function(*self._arguments)
+            return function(*arguments)
         except BaseException as error:  # Here, since a future cannot carry StopIteration or CancelledError.
             _reraise(error)
 

@@ -6,11 +6,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
-from ..common.registration import Finding, ResourceSettings
-from ..common.settings import BOOL, DURATION, PAUSE, TEXT, choice, count, setting
-from .adapter import HORIZON_NS, PythonEffect, PythonResource, load_handler
+from ..common.handlers import TIMEOUT_NS, HandlerSettings
+from ..common.registration import Finding
+from ..common.settings import DURATION, TEXT, setting
+from .adapter import PythonResource
+from .runner import PythonEffect, load_handler
 
 
 @dataclass(frozen=True)
@@ -21,29 +22,17 @@ class EffectSettings(PythonEffect):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings(ResourceSettings):
+class Settings(HandlerSettings):
     kind = PythonResource.kind
     effect_type = EffectSettings
     effects_optional = True
-    compared = ("horizon_ns",)
-    effect_not_compared = ("timeout_ns",)
 
-    guarantee_name: str = setting(
-        "guarantee", choice("fenced", "keyed", "naked"), "what the other side enforces: fenced, keyed or naked"
-    )
     handler: str = setting("handler", TEXT, "module:function for effects that name none", default="")
-    allow_duplicates: bool = setting("allow_duplicates", BOOL, "the opt-in that a naked resource needs", default=False)
-    timeout_ns: int = setting("timeout", DURATION, "how long one call may take", default=30 * SECOND)
-    horizon_ns: int = setting(
-        "horizon",
-        PAUSE,
-        "for keyed: how long after its first attempt a command may be retried; 0s for no limit",
-        default=HORIZON_NS,
-    )
-    concurrency: int = setting("concurrency", count(1, 10_000), "calls at once", default=16)
+    timeout_ns: int = setting("timeout", DURATION, "how long one call may take", default=TIMEOUT_NS)
     claim: str = setting(
         "claim", TEXT, "for fenced: module:function that tells the other side of a new leader's token", default=""
     )
+    around: str = setting("around", TEXT, "module:function of a context manager to enter for each call", default="")
 
     def __post_init__(self) -> None:
         """Effects inherit the resource's handler and timeout. Without any, one is named after the handler."""
@@ -53,10 +42,6 @@ class Settings(ResourceSettings):
             for name, each in (self.effects or implied).items()
         }
         object.__setattr__(self, "effects", effects)
-
-    @property
-    def guarantee(self) -> Guarantee:
-        return Guarantee(self.guarantee_name)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
         return PythonResource(
@@ -68,10 +53,11 @@ class Settings(ResourceSettings):
             concurrency=self.concurrency,
             horizon_ns=self.horizon_ns,
             claim=self.claim,
+            around=[self.around] if self.around else [],
         )
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        functions = {"handler": self.handler, "claim": self.claim}
+        functions = {"handler": self.handler, "claim": self.claim, "around": self.around}
         for name, effect in self.effects.items():
             if not effect.handler:
                 yield f"effects.{name}.handler", "missing: module:function, here or for the whole resource"
@@ -86,20 +72,11 @@ class Settings(ResourceSettings):
             yield "handler", 'missing: handler = "module:function", or one per effect'
         if self.claim and self.guarantee is not Guarantee.FENCED:
             yield "claim", f"only for fenced resources; this one is {self.guarantee}"
-        if self.guarantee is Guarantee.NAKED and not self.allow_duplicates:
-            yield (
-                "allow_duplicates",
-                (
-                    "a naked resource checks neither token nor operation id, so a crash can leave an effect done "
-                    "twice or not at all; write allow_duplicates = true if that is acceptable"
-                ),
-            )
-        if self.guarantee is not Guarantee.NAKED and self.allow_duplicates:
-            yield "allow_duplicates", f"only for naked resources; this one is {self.guarantee}"
+        yield from super().validate(table)
 
     def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:
         """Import each function. A failure is a warning, because the node may have another PYTHONPATH."""
-        functions = [("", "claim", self.claim)]
+        functions = [("", "claim", self.claim), ("", "around", self.around)]
         for name, effect in self.effects.items():
             functions += [(f"effects.{name}", "handler", effect.handler), (f"effects.{name}", "query", effect.query)]
         for key, role, function in functions:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -20,6 +21,8 @@ from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns, moment_ns
 from ...raft.tracing import current_trace
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
+from ...resources.python.around import AroundHook
+from ...resources.python.runner import HandlerRunner
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.command import id_text
 from ..config import NodeConfiguration, retry_policy
@@ -36,10 +39,11 @@ from .timeouts import either
 P = TypeVar("P")
 R = TypeVar("R")
 C = TypeVar("C", bound=ClaimHook)
+A = TypeVar("A", bound=AroundHook)
 
 
 class Outbox:
-    """Defines external effects and submits commands for them. Belongs to one :class:`Node`.
+    """Defines external effects and submits commands for them. Belongs to one :class:`Node`, or to a :class:`Worker`.
 
     ``handlers_on`` selects the event loop for async handlers: ``"own"`` is a dedicated thread, where a blocking handler
     cannot stall the node; ``"node"`` is the node's loop, for handlers that never block. You can also pass a loop that
@@ -51,6 +55,8 @@ class Outbox:
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
+        self._around: list[AroundHook] = []
+        self._concurrency: dict[str, int] = {}
         self._threads = True
         self._submitter: Submissions | None = None
         self._home: Home | None = None
@@ -99,11 +105,13 @@ class Outbox:
                 concurrency=concurrency,
                 horizon_ns=horizon_ns,
                 claim=runnable(self._claims[name], threads=threads) if name in self._claims else "",
+                around=self._around,
             )
 
         self._attach(
             name, Attached(make, retry or Retry(), required, activation_timeout_s, Guarantee(guarantee), horizon_ns)
         )
+        self._concurrency[name] = concurrency
 
     def sqlite(
         self,
@@ -265,6 +273,19 @@ class Outbox:
 
         return define
 
+    def around(self, hook: A) -> A:
+        """Register ``hook(context)``, which surrounds each call of a handler, query or claim hook, on its thread.
+
+        It returns a context manager, or is a generator that yields once. Its exceptions count as the handler's. The
+        first hook to be registered is the outermost. Raises :class:`ConfigurationError` for an async function.
+        """
+        self._check_open()
+        function = inspect.unwrap(hook)
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise ConfigurationError("an around hook cannot be async, since it also runs on the threads of handlers")
+        self._around.append(hook)
+        return hook
+
     def _add(self, effect: Effect[Any, Any]) -> None:
         self._check_open()
         check_command(Command("-", effect.resource, effect.name, "", b""))
@@ -343,8 +364,27 @@ class Outbox:
     @property
     def _running(self) -> Submissions:
         if self._submitter is None:
-            raise FencepostError("the outbox has no running node", next_step="async with Node(..., outbox=outbox)")
+            raise FencepostError(
+                "the outbox has no running node",
+                next_step="async with Node(..., outbox=outbox); in a worker, use a Client",
+            )
         return self._submitter
+
+    # -- for a worker -------------------------------------------------------------------------------
+
+    def _guarantees(self) -> dict[str, Guarantee]:
+        """The resources that were added with :meth:`handlers`."""
+        return {name: each.guarantee for name, each in self._attached.items() if each.guarantee is not None}
+
+    def _runner(self, name: str) -> HandlerRunner:
+        effects = self._effects.get(name, {})
+        return HandlerRunner(
+            name,
+            {key: python_effect(each, threads=True) for key, each in effects.items() if each.is_handler},
+            concurrency=self._concurrency[name],
+            claim=self._claims.get(name, ""),
+            around=self._around,
+        )
 
     # -- for the node -------------------------------------------------------------------------------
 

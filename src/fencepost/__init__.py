@@ -98,6 +98,7 @@ if TYPE_CHECKING:
     from .runtime.embedding.settings import NodeSettings
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
     from .runtime.tls import TlsSettings
+    from .runtime.worker.app import Worker
     from .transport.client.api import Client
     from .transport.client.backup import Backup
     from .transport.client.claim import LeaseState
@@ -206,6 +207,7 @@ __all__ = [
     "Unauthenticated",
     "UpgradeRefused",
     "Wait",
+    "Worker",
     "WrongCluster",
     "WrongState",
     "__version__",
@@ -253,6 +255,7 @@ _HOMES = {
     "NodeSettings": "runtime.embedding.settings",
     "NodeStatus": "runtime.embedding.values",
     "Outbox": "runtime.embedding.outbox",
+    "Worker": "runtime.worker.app",
     "Permanent": "raft.handlers",
     "PermissionDenied": "raft.principal",
     "ProposalRetention": "runtime.embedding.envelope",

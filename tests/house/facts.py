@@ -195,7 +195,7 @@ LIMITS = {
             "SQL or Redis result",
             "SQL: the command fails. Redis: applied, result dropped",
         ),
-        ("resources.python.adapter:RESULT_BYTES_MAX", "Handler result", "Applied, result dropped"),
+        ("resources.common.outcomes:RESULT_BYTES_MAX", "Handler result", "Applied, result dropped"),
         ("raft.effects.batch:ERROR_CHARACTERS_MAX", "Characters in an attempt's error", "Truncated"),
         ("raft.outbox.bookkeeping:HISTORY_ROWS_MAX", "History rows kept per command", ""),
         ("raft.effects.policy:RetryPolicy.lost_max", "Attempts lost with their leader", "In doubt"),

@@ -1,0 +1,33 @@
+"""``fencepost worker``: serves an outbox's handlers to a cluster."""
+
+from __future__ import annotations
+
+import click
+
+from ...resources.common.settings import parse_address
+from ..app import Session, run_async, subcommand
+
+
+@subcommand(
+    examples=("fencepost worker shop.effects:outbox", "fencepost worker shop.effects:outbox --listen 0.0.0.0:7300"),
+    short_help="Serve an outbox's handlers to a cluster.",
+    help="Serve the handlers of an Outbox, which a cluster calls through resources of kind service. An address "
+    "beyond loopback needs a secret in FENCEPOST_WORKER_SECRET, or in the file that FENCEPOST_WORKER_SECRET_FILE "
+    "names. Django is set up first if DJANGO_SETTINGS_MODULE is set. On SIGINT or SIGTERM, it finishes the running "
+    "calls and exits.",
+)
+@click.argument("target", metavar="MODULE:OUTBOX")
+@click.option(
+    "--listen",
+    default="127.0.0.1:7300",
+    show_default=True,
+    metavar="HOST:PORT",
+    type=parse_address,
+    help="The address to listen on.",
+)
+def worker(session: Session, target: str, listen: str) -> int:
+    from ...runtime.worker.serving import load_outbox, run_worker
+
+    session.log_to_stderr("info", server=True)
+    outbox = load_outbox(target)  # Before a loop runs, since Django refuses queries on a loop's thread.
+    return run_async(lambda: run_worker(outbox, listen))

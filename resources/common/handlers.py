@@ -1,0 +1,129 @@
+"""What the kinds ``python`` and ``service`` share: both call a user's handlers, whose author declares the guarantee."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.core.options import SECOND
+from ...raft.core.token import FencingToken
+from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
+from .adapter import LocalFenceAdapter
+from .asking import UNTOLD, Lookup, past_horizon
+from .outcomes import replayed, waits
+from .registration import ResourceSettings
+from .settings import BOOL, PAUSE, choice, count, setting
+
+TIMEOUT_NS = 30 * SECOND
+
+CLAIM_TIMEOUT_S = 8.0
+"""Shorter than the leader's own claim timeout, so that the error names the hook."""
+
+HORIZON_NS = 23 * 3600 * SECOND
+"""Many APIs forget a key after a day."""
+
+
+class HandlerAdapter(LocalFenceAdapter):
+    """Decides when a handler or its query is called. Subclasses make the calls.
+
+    ``horizon_ns`` (``keyed`` only) is how long an operation is retried before its key may have expired; 0 is no
+    limit.
+    """
+
+    no_modes = (
+        "fencepost cannot see what its handlers write to",
+        "pass the token and operation id to a system that checks them",
+    )
+    absence_is_final = False
+    """Without a claim hook, an older attempt may still arrive at the target."""
+
+    def __init__(
+        self,
+        name: str,
+        effects: Iterable[str],
+        cluster_id: str,
+        concurrency: int,
+        guarantee: Guarantee,
+        allow_duplicates: bool,
+        horizon_ns: int,
+    ) -> None:
+        if guarantee is Guarantee.NAKED and not allow_duplicates:
+            raise ConfigurationError(
+                f"resource {name!r} is naked: its target cannot detect a repeated effect",
+                next_step=f"pass the operation id on as a key and declare it keyed, or set allow_duplicates = true "
+                f"under [resources.{name}]",
+            )
+        super().__init__(name, effects, cluster_id, concurrency)
+        self.guarantee = guarantee
+        self._horizon_ns = horizon_ns if guarantee is Guarantee.KEYED else 0
+        self.retry_horizon_ns = (horizon_ns or HORIZON_NS) if guarantee is Guarantee.KEYED else 0
+        self._revoked: FencingToken | None = None
+
+    @abstractmethod
+    async def _call_handler(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome: ...
+
+    @abstractmethod
+    async def _call_query(self, token: FencingToken, holder: str, attempt: Attempt) -> Lookup: ...
+
+    async def revoke(self, token: FencingToken) -> None:
+        """The leader of ``token`` was deposed, so no further handler is called for it."""
+        self._revoked = max(token, self._revoked or token)
+
+    async def query(self, attempt: Attempt) -> Answered:
+        """Call the effect's query for an operation in doubt."""
+        if self._fence is None:
+            return UNTOLD
+        lookup = await self._call_query(self._fence.token, self._fence.holder, attempt)
+        return Answered(lookup.found, lookup.result)
+
+    async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
+        if self._horizon_ns and attempt.age_ns > self._horizon_ns:
+            known = past_horizon(attempt, await self._call_query(token, holder, attempt))
+            if known is not None:
+                return known
+        if self._revoked is not None and token <= self._revoked:
+            return waits("")
+        outcome = await self._call_handler(token, holder, attempt)
+        if outcome.status is AttemptStatus.UNKNOWN and self.guarantee is Guarantee.NAKED:
+            # Only APPLIED is conclusive: the request may still be in flight.
+            lookup = await self._call_query(token, holder, attempt)
+            if lookup.found is Found.APPLIED:
+                return replayed(lookup.result)
+        return outcome
+
+
+@dataclass(frozen=True, kw_only=True)
+class HandlerSettings(ResourceSettings):
+    compared = ("horizon_ns",)
+    effect_not_compared = ("timeout_ns",)
+
+    guarantee_name: str = setting(
+        "guarantee", choice("fenced", "keyed", "naked"), "what the other side enforces: fenced, keyed or naked"
+    )
+    allow_duplicates: bool = setting("allow_duplicates", BOOL, "the opt-in that a naked resource needs", default=False)
+    horizon_ns: int = setting(
+        "horizon",
+        PAUSE,
+        "for keyed: how long after its first attempt a command may be retried; 0s for no limit",
+        default=HORIZON_NS,
+    )
+    concurrency: int = setting("concurrency", count(1, 10_000), "calls at once", default=16)
+
+    @property
+    def guarantee(self) -> Guarantee:
+        return Guarantee(self.guarantee_name)
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        if self.guarantee is Guarantee.NAKED and not self.allow_duplicates:
+            yield (
+                "allow_duplicates",
+                (
+                    "a naked resource checks neither token nor operation id, so a crash can leave an effect done "
+                    "twice or not at all; write allow_duplicates = true if that is acceptable"
+                ),
+            )
+        if self.guarantee is not Guarantee.NAKED and self.allow_duplicates:
+            yield "allow_duplicates", f"only for naked resources; this one is {self.guarantee}"

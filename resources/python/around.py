@@ -1,0 +1,85 @@
+"""What surrounds each call of a user's function: the user's hooks, and the renewal of Django's connections."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from typing import Any
+
+AroundHook = Callable[[Any], AbstractContextManager[Any] | Iterator[Any]]
+"""``around(context)`` returns a context manager, or is a generator that yields once. It runs on the thread of the
+handler, query or claim hook that it surrounds."""
+
+_SUPPRESSED = "an around hook suppressed an exception, so the outcome is unknown"
+
+
+def call_within(hooks: Sequence[AroundHook], function: Callable[..., Any], context: Any, *arguments: Any) -> Any:
+    """Call a plain function on the current thread."""
+    _renew_django_connections()
+    try:
+        with ExitStack() as stack:
+            _enter(stack, hooks, context)
+            return function(context, *arguments)
+        raise RuntimeError(_SUPPRESSED)
+    finally:
+        _renew_django_connections()
+
+
+async def await_within(hooks: Sequence[AroundHook], context: Any, work: Awaitable[Any]) -> Any:
+    """Await an async function's result."""
+    try:
+        with ExitStack() as stack:
+            _enter(stack, hooks, context)
+            return await (_with_django_thread(work) if _uses_django() else work)
+        raise RuntimeError(_SUPPRESSED)
+    finally:
+        if inspect.iscoroutine(work):
+            work.close()  # It has not started if a hook raised.
+
+
+def _enter(stack: ExitStack, hooks: Sequence[AroundHook], context: Any) -> None:
+    for hook in hooks:
+        made: Any = hook(context)
+        stack.enter_context(_entered(made) if inspect.isgenerator(made) else made)
+
+
+@contextmanager
+def _entered(generator: Iterator[Any]) -> Iterator[Any]:
+    yield from generator
+
+
+def _uses_django() -> bool:
+    return "django.db" in sys.modules and sys.modules["django.conf"].settings.configured
+
+
+def _renew_django_connections() -> None:
+    """Close this thread's broken or expired connections, as Django does before and after each request."""
+    if _uses_django():
+        with suppress(Exception):  # A failure to close says nothing about the effect.
+            sys.modules["django.db"].close_old_connections()
+
+
+async def _with_django_thread(work: Awaitable[Any]) -> Any:
+    """Give the call its own thread for the ORM, and close that thread's connections, as Django does under ASGI."""
+    from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+    from django.db import connections
+
+    scope: Any = ThreadSensitiveContext()
+    await scope.__aenter__()
+    abandoned = False
+    try:
+        return await work
+    except GeneratorExit:
+        abandoned = True  # The task is being garbage-collected, and can await nothing more.
+        raise
+    finally:
+        if not abandoned:
+            try:
+                # The thread is started on demand, so a call that has not used the ORM has none.
+                if SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor:
+                    with suppress(Exception):  # Cancellation is not suppressed.
+                        await sync_to_async(connections.close_all)()
+            finally:
+                await scope.__aexit__(None, None, None)

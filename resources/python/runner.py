@@ -1,0 +1,286 @@
+"""Runs one resource's functions and turns what they do into outcomes, in a node or in a worker."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import inspect
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple
+
+from ...raft import values
+from ...raft.core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
+from ...raft.core.token import FencingToken
+from ...raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
+from ...raft.logs import get_logger
+from ...raft.ports import Attempt, AttemptOutcome, Found
+from ..common.asking import Lookup
+from ..common.errors import unavailable
+from ..common.handlers import TIMEOUT_NS
+from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
+from .around import AroundHook
+from .call import Call, HandlerCrashed, Interrupted, printable
+
+Handler = Callable[[EffectContext, Any], Any]
+"""``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
+JSON-serialisable.
+
+A query takes the same arguments and is read-only. It returns None if unknown, False if not applied, or the result.
+"""
+
+ClaimHook = Callable[[ClaimContext], Any]
+"""``claim(context)``, plain or async. It durably raises the target's fence to the token, or raises ``StaleLeader``,
+``DuplicateGeneration`` or ``WrongCluster``. Its result is ignored."""
+
+OVERRUN_POLL_S = 0.02
+"""Polled, since callbacks cannot be taken off the future of a thread that hangs for good."""
+
+OVERRUNS_KEPT = 1024
+
+_log = get_logger("fencepost.resources.python.adapter")
+
+
+@dataclass(frozen=True, slots=True)
+class PythonEffect:
+    """``handler`` and ``query`` are ``"module:function"`` or the function itself; ``timeout_ns`` bounds one call."""
+
+    handler: str | Handler
+    timeout_ns: int = TIMEOUT_NS
+    query: str | Handler = ""
+
+
+class Leader(NamedTuple):
+    """The leader on whose behalf a function is called."""
+
+    cluster_id: str
+    token: FencingToken
+    holder: str
+
+
+class HandlerRunner:
+    """Async functions run on the caller's loop, and plain ones on ``concurrency`` threads. It keeps no fence."""
+
+    def __init__(
+        self,
+        name: str,
+        effects: Mapping[str, PythonEffect],
+        *,
+        concurrency: int,
+        claim: str | ClaimHook = "",
+        around: Sequence[str | AroundHook] = (),
+        log: Any = None,
+    ) -> None:
+        self.name = name
+        self.effects = dict(effects)
+        self.has_claim_hook = bool(claim)
+        self._concurrency = concurrency
+        self._named_claim, self._named_around = claim, around
+        self._log = _log if log is None else log
+        self._claim: ClaimHook | None = None
+        self._around: list[AroundHook] = []
+        self._handlers: dict[str, Handler] = {}
+        self._queries: dict[str, Handler] = {}
+        self._threads: ThreadPoolExecutor | None = None
+        self._calls: dict[Call, FencingToken] = {}
+        self._on_threads: dict[str, Future[Any]] = {}
+        """Plain handlers that have not returned, by operation id. They may outlive their attempt."""
+        self._overruns: dict[tuple[str, str, int], Future[Any]] = {}
+        """Those that did, by cluster, operation id and log index. The next attempt takes the result."""
+
+    def load(self) -> None:
+        """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
+        for effect, each in self.effects.items():
+            self._handlers[effect] = self._function(f", effect {effect!r}: handler", each.handler)
+            if each.query:
+                self._queries[effect] = self._function(f", effect {effect!r}: query", each.query)
+        if self._named_claim:
+            self._claim = self._function(": claim hook", self._named_claim)
+        self._around = [self._function(": around hook", each) for each in self._named_around]
+
+    def start(self) -> ThreadPoolExecutor:
+        """Safe to call twice. Threads are created on demand."""
+        self._threads = self._threads or ThreadPoolExecutor(self._concurrency, f"resource-{self.name}")
+        return self._threads
+
+    def stop(self) -> None:
+        """Does not wait for running plain handlers, since a thread cannot be stopped. Safe to call twice."""
+        threads, self._threads = self._threads, None
+        if threads is not None:
+            threads.shutdown(wait=False, cancel_futures=True)
+
+    def take_over(self, previous: HandlerRunner) -> None:
+        """Handlers that have outlived their attempt keep running through a reload, and their retries must know."""
+        self._on_threads, self._overruns = previous._on_threads, previous._overruns
+
+    def open_threads(self) -> ThreadPoolExecutor:
+        """Raises :class:`ResourceUnavailable` unless the runner has been started."""
+        if self._threads is None:
+            raise unavailable(self.name, "it is not open")
+        return self._threads
+
+    def cancel(self, token: FencingToken) -> None:
+        """Cancel the async handlers that run under ``token`` or a lower one."""
+        for call, own in self._calls.items():
+            if own <= token:
+                call.revoke()
+
+    async def claim(self, leader: Leader, timeout_s: float) -> None:
+        """Call the claim hook. Its exceptions, other than :class:`FenceError`, become :class:`ResourceUnavailable`."""
+        if self._threads is None or self._claim is None:
+            raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
+        log = self._log.bind(resource=self.name, token=str(leader.token))
+        context = ClaimContext(leader.token, leader.holder, leader.cluster_id, time.monotonic() + timeout_s, log)
+        try:
+            await Call(self._claim, context, around=self._around).run(self._threads, timeout_s)
+        except FenceError:
+            raise
+        except Exception as error:
+            raise ResourceUnavailable(
+                f"resource {self.name!r}: its claim hook raised {_described(error)}",
+                next_step="none needed if the target is down: the hook is retried",
+                outcome=Outcome.UNKNOWN,
+            ) from error
+
+    async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
+        """The outcome if an earlier call decides this attempt; None if the handler is to be called.
+
+        A thread cannot be stopped, so an attempt waits for its predecessor's instead of running beside it.
+        """
+        deadline = time.monotonic() + timeout_s
+        while attempt.operation_id in self._on_threads:
+            if time.monotonic() >= deadline:
+                return unknown("an earlier attempt's handler is still running")
+            await asyncio.sleep(OVERRUN_POLL_S)
+        late = self._overruns.pop((leader.cluster_id, attempt.operation_id, attempt.index), None)
+        if late and late.done() and late.exception() is None and not inspect.isawaitable(late.result()):
+            return replayed(self._encode(self._context(leader, attempt, timeout_s), late.result()))
+        return None
+
+    async def execute(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome:
+        """Call the handler. Raises its :class:`FenceError`."""
+        threads = self.open_threads()
+        try:
+            payload = _decode(attempt.payload)
+        except values.InvalidValue as error:
+            return failed(f"payload: {error}")
+        context = self._context(leader, attempt, timeout_s)
+        call = Call(self._handlers[attempt.effect], context, payload, around=self._around)
+        self._calls[call] = leader.token
+        try:
+            result = await call.run(threads, timeout_s, partial(self._track, attempt.operation_id))
+        except Retryable as error:
+            return again(error.message)._replace(pause_ns=int(getattr(error, "after_s", 0) * 1e9))
+        except Permanent as error:
+            return failed(error.message)
+        except (Interrupted, HandlerCrashed) as error:
+            if call.thread is not None and call.thread.cancelled():
+                return waits(f"all {self._concurrency} threads of the resource are busy")
+            # The effect may have been applied. The dispatcher decides what follows, based on the guarantee.
+            if isinstance(error, HandlerCrashed):
+                context.log.warning("handler raised", exc_info=error.__cause__)
+            elif call.thread is not None:
+                self._overruns[leader.cluster_id, attempt.operation_id, attempt.index] = call.thread
+                if len(self._overruns) > OVERRUNS_KEPT:
+                    del self._overruns[next(iter(self._overruns))]
+            return unknown(str(error))
+        finally:
+            del self._calls[call]
+        return succeeded(self._encode(context, result))
+
+    async def query(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Lookup:
+        """Call the effect's query, if it has one. Raises its :class:`FenceError`."""
+        query = self._queries.get(attempt.effect)
+        if query is None or self._threads is None:
+            return Lookup()
+        context = self._context(leader, attempt, timeout_s)
+        try:
+            call = Call(query, context, _decode(attempt.payload), around=self._around)
+            answer = await call.run(self._threads, timeout_s)
+        except FenceError:
+            raise
+        except Exception as error:
+            context.log.warning("query raised", exc_info=error)
+            return Lookup()
+        if answer is None or answer is False:
+            return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
+        return Lookup(Found.APPLIED, self._encode(context, answer))
+
+    def _track(self, operation_id: str, thread: Future[Any]) -> None:
+        self._on_threads[operation_id] = thread
+        thread.add_done_callback(lambda _: self._on_threads.pop(operation_id, None))
+
+    def _context(self, leader: Leader, attempt: Attempt, timeout_s: float) -> EffectContext:
+        return EffectContext(
+            operation_id=attempt.operation_id,
+            index=attempt.index,
+            entry_term=attempt.entry_term,
+            token=leader.token,
+            attempt=attempt.number,
+            deadline=time.monotonic() + timeout_s,
+            log=self._log.bind(
+                resource=self.name, effect=attempt.effect, operation=attempt.operation_id, attempt=attempt.number
+            ),
+            effect=attempt.effect,
+            lane=attempt.lane,
+            holder=leader.holder,
+            cluster_id=leader.cluster_id,
+            metadata=dict(attempt.metadata),
+        )
+
+    @staticmethod
+    def _encode(context: EffectContext, result: Any) -> bytes:
+        """The result as JSON, or null if it cannot be stored: the effect has succeeded anyway."""
+        try:
+            encoded = values.encode(result)
+        except Exception as error:  # Encoding may execute the result's own code.
+            context.log.warning("result is not JSON and is not kept", error=printable(error))
+            return b"null"
+        if len(encoded) > RESULT_BYTES_MAX:
+            context.log.warning("result is too large and is not kept", bytes=len(encoded), limit=RESULT_BYTES_MAX)
+            return b"null"
+        return encoded
+
+    def _function(self, what: str, function: str | Callable[..., Any]) -> Callable[..., Any]:
+        if not isinstance(function, str):
+            return function
+        try:
+            return load_handler(function)
+        except ValueError as error:
+            raise ConfigurationError(
+                f"resource {self.name!r}{what} {function!r} cannot be used: {error}",
+                next_step="check the name, and that the module can be imported where the node runs (PYTHONPATH)",
+            ) from error
+
+
+def load_handler(handler: str) -> Handler:
+    """Import ``"module:function"``. Raises ValueError that says what is wrong with it."""
+    module_name, colon, function_name = handler.partition(":")
+    if not (module_name and colon and function_name):
+        raise ValueError("it must have the form module:function")
+    try:
+        found: Any = importlib.import_module(module_name)
+    except (Exception, SystemExit) as error:  # Importing runs the user's code, which may raise anything.
+        raise ValueError(f"{type(error).__name__}: {error}") from error
+    for part in function_name.split("."):
+        found = getattr(found, part, None)
+    if not callable(found):
+        raise ValueError(f"{module_name} has no function {function_name}")
+    handler_found: Handler = found
+    return handler_found
+
+
+def _described(error: Exception) -> str:
+    if isinstance(error, HandlerCrashed):
+        return str(error)
+    return f"{'TimeoutError' if isinstance(error, Interrupted) else type(error).__name__}: {printable(error)}"
+
+
+def _decode(payload: bytes) -> Any:
+    try:
+        return values.parse(payload)
+    except values.NotJson:
+        return payload

@@ -1,0 +1,134 @@
+"""The messages between a leader and a worker, and their signature (docs/resources/service-protocol.md).
+
+Both sides ignore fields that they do not know, so a field that is added needs a default.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+from collections.abc import Sequence
+from typing import Annotated, Literal
+
+from msgspec import Meta, Raw, Struct
+
+from ...raft import values
+from ...raft.core.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
+from ...raft.ports import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee
+
+CALL_HEADER = "Fencepost-Call"
+SIGNATURE_HEADER = "Fencepost-Signature"
+
+CLOCK_SKEW_MAX_S = 300
+"""A worker refuses a call whose time differs more from its own clock, so that a recorded call cannot be reused."""
+CALL_BYTES_MAX = 16 << 20
+REPLY_BYTES_MAX = 1 << 20
+SECRET_CHARACTERS_MIN = 16
+
+STATUSES = {
+    "done": AttemptStatus.SUCCEEDED,
+    "failed": AttemptStatus.FAILED,
+    "retry": AttemptStatus.RETRY,
+    "unknown": AttemptStatus.UNKNOWN,
+    "not_attempted": AttemptStatus.NOT_ATTEMPTED,
+    "missing": AttemptStatus.NOT_ATTEMPTED,
+}
+"""What an outcome of ``execute`` means for the attempt."""
+
+REJECTIONS: dict[str, type[FenceError]] = {
+    "stale_leader": StaleLeader,
+    "duplicate_generation": DuplicateGeneration,
+    "wrong_cluster": WrongCluster,
+}
+
+Action = Literal["describe", "claim", "execute", "query"]
+Seconds = Annotated[float, Meta(ge=0, le=1e9)]
+Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
+
+
+class Token(Struct):
+    incarnation: Digits
+    term: Digits
+
+
+class Command(Struct, kw_only=True, omit_defaults=True):
+    operation_id: str
+    effect: str
+    lane: str
+    index: int
+    entry_term: int
+    attempt: int
+    metadata: dict[str, str]
+    payload: Raw = Raw()
+    payload_base64: str | None = None
+    """Replaces ``payload`` if that is not JSON."""
+
+    @classmethod
+    def of(cls, attempt: Attempt) -> Command:
+        """Raises :class:`InvalidValue` for JSON that no handler could be given."""
+        command = cls(
+            operation_id=attempt.operation_id,
+            effect=attempt.effect,
+            lane=attempt.lane,
+            index=attempt.index,
+            entry_term=attempt.entry_term,
+            attempt=attempt.number,
+            metadata=dict(attempt.metadata),
+        )
+        try:
+            values.parse(attempt.payload)
+            command.payload = Raw(attempt.payload)
+        except values.NotJson:
+            command.payload_base64 = base64.b64encode(attempt.payload).decode()
+        return command
+
+    def as_attempt(self) -> Attempt:
+        """Raises ValueError. The digest is left empty, since handlers do not see it."""
+        payload = bytes(self.payload) if self.payload_base64 is None else base64.b64decode(self.payload_base64)
+        fields = (self.operation_id, self.index, self.entry_term, self.effect, self.lane, payload, b"", self.attempt, 0)
+        return AttemptWithMetadata.of(fields, self.metadata)
+
+
+class Call(Struct, kw_only=True, omit_defaults=True):
+    action: Action
+    time: int
+    """Seconds since the Unix epoch."""
+    resource: str
+    guarantee: Guarantee
+    cluster_id: str
+    token: Token
+    holder: str
+    timeout_s: Seconds
+    command: Command | None = None
+
+
+class EffectDescription(Struct, omit_defaults=True):
+    timeout_s: Seconds | None = None
+
+
+class Reply(Struct, kw_only=True, omit_defaults=True):
+    call: str = ""
+    """The value of :data:`CALL_HEADER`. Only a reply that repeats it is taken for the worker's."""
+    outcome: str
+    result: Raw = Raw()
+    error: str = ""
+    after_s: Seconds = 0
+    effects: dict[str, EffectDescription] | None = None
+
+
+def parse_secrets(text: str) -> tuple[str, ...]:
+    """One secret, or several during a rotation, separated by commas or white space. Raises ValueError."""
+    secrets = tuple(text.replace(",", " ").split())
+    if not secrets or min(map(len, secrets)) < SECRET_CHARACTERS_MIN:
+        raise ValueError(f"a secret needs at least {SECRET_CHARACTERS_MIN} characters, without spaces or commas")
+    return secrets
+
+
+def signatures(secrets: Sequence[str], body: bytes) -> list[str]:
+    return [hmac.digest(secret.encode(errors="surrogateescape"), body, "sha256").hex() for secret in secrets]
+
+
+def is_signed(secrets: Sequence[str], body: bytes, header: str) -> bool:
+    """Whether one of the signatures in ``header`` was made with one of ``secrets``."""
+    given = [each.strip() for each in header.split(",") if each.isascii()]
+    return any(hmac.compare_digest(ours, theirs) for ours in signatures(secrets, body) for theirs in given)

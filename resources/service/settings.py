@@ -1,0 +1,49 @@
+"""Registers the kind ``service``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ...raft.core.options import SECOND
+from ...raft.ports import Resource
+from ..common.errors import misconfigured
+from ..common.handlers import HandlerSettings
+from ..common.http_client import uses_tls
+from ..common.settings import DURATION, setting
+from ..common.shared_settings import VARIABLE, http_url
+from ..common.tls import TlsSettings
+from .adapter import ServiceEffect, ServiceResource
+from .protocol import parse_secrets
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings(HandlerSettings, TlsSettings):
+    kind = ServiceResource.kind
+    effect_type = ServiceEffect
+    library = "aiohappyeyeballs"
+
+    url: str = setting("url", http_url(with_path=True), "where the workers, or their load balancer, listen")
+    secret_env: str = setting(
+        "secret_env", VARIABLE, "the environment variable that holds the secret which signs each call", default=""
+    )
+    connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
+
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        try:
+            secrets = parse_secrets(self.secret(environment, self.secret_env)) if self.secret_env else ()
+        except ValueError as error:
+            raise misconfigured(self.name, str(error), f"correct {self.secret_env}") from None
+        return ServiceResource(
+            self.name,
+            self.url,
+            self.effects,
+            guarantee=self.guarantee,
+            cluster_id=cluster_id,
+            secrets=secrets,
+            allow_duplicates=self.allow_duplicates,
+            concurrency=self.concurrency,
+            horizon_ns=self.horizon_ns,
+            connect_ns=self.connect_timeout_ns,
+            tls=self.client_tls(self.name, encrypted=uses_tls(self.url)),
+        )

@@ -1,0 +1,1 @@
+"""Serves the handlers of an outbox to a cluster that runs elsewhere."""

@@ -1,0 +1,96 @@
+"""The process of ``fencepost worker``."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+import signal
+import socket
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from functools import reduce
+from ipaddress import ip_address
+
+import uvicorn
+
+from ...raft.core.errors import ConfigurationError
+from ...raft.logs import get_logger
+from ...transport.descriptors import provide_descriptors
+from ..embedding.outbox import Outbox
+from .app import Worker
+
+KEEP_ALIVE_S = 620
+"""Longer than common balancers keep an idle connection. A call that crosses a close has an unknown outcome."""
+CONNECTIONS_EXPECTED = 2048
+
+_LOG = get_logger("fencepost.worker")
+
+
+def load_outbox(target: str) -> Outbox:
+    """Import ``module:name``, also from the current directory. Raises :class:`ConfigurationError`."""
+    module, _, name = target.partition(":")
+    if not (module and name):
+        raise ConfigurationError(f"{target!r} is not MODULE:OUTBOX", next_step="write it like shop.effects:outbox")
+    sys.path.insert(0, os.getcwd())
+    try:
+        if os.environ.get("DJANGO_SETTINGS_MODULE"):
+            importlib.import_module("django").setup()
+        outbox = reduce(getattr, name.split("."), importlib.import_module(module))
+    except Exception as error:
+        if not isinstance(error, ModuleNotFoundError):
+            _LOG.error("import_failed", target=target, exc_info=error)
+        raise ConfigurationError(
+            f"{target} cannot be imported: {type(error).__name__}: {error}",
+            next_step="check the name, the current directory and PYTHONPATH; for Django, set DJANGO_SETTINGS_MODULE",
+        ) from error
+    found: object = outbox
+    if not isinstance(found, Outbox) or not found._guarantees():
+        raise ConfigurationError(
+            f"{target} is not an Outbox with handlers", next_step="name one on which outbox.handlers(...) was called"
+        )
+    return found
+
+
+class _Server(uvicorn.Server):
+    @contextmanager
+    def capture_signals(self) -> Iterator[None]:
+        """uvicorn's own handler would raise the signal again after a clean stop, which changes the exit code."""
+        yield
+
+
+async def run_worker(outbox: Outbox, listen: str) -> int:
+    """Serve until SIGTERM or SIGINT, and then finish the running calls. Raises :class:`ConfigurationError`."""
+    provide_descriptors(connections=CONNECTIONS_EXPECTED, for_resources=0)
+    host, _, port = listen.rpartition(":")
+    try:
+        family, _, _, _, address = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)[0]
+        worker = Worker(outbox, allow_unsigned=ip_address(str(address[0]).partition("%")[0]).is_loopback)
+        listening = socket.create_server(address, family=family)
+    except (OSError, UnicodeError) as error:
+        raise ConfigurationError(f"cannot listen on {listen}: {error}", next_step="choose another --listen") from error
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit it.
+    config = uvicorn.Config(
+        worker.asgi(),
+        lifespan="off",
+        ws="none",
+        log_config=None,
+        access_log=False,
+        proxy_headers=False,
+        timeout_keep_alive=KEEP_ALIVE_S,
+    )
+    server = _Server(config)
+
+    def stop(number: int) -> None:
+        if server.should_exit:
+            os._exit(128 + number)
+        _LOG.info("worker_stopping", calls=len(server.server_state.tasks))
+        server.should_exit = True
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop, number)
+    with listening, closing(worker):
+        _LOG.info("worker_started", listen=listen, resources=sorted(outbox._guarantees()))
+        await server.serve([listening])
+    return 0

@@ -1,0 +1,97 @@
+"""`fencepost worker` and a node, started as users start them."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from fencepost import Command, Wait
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
+
+from ..waiting import eventually_async
+from .processes import SECRET, WorkerProcess
+
+pytestmark = pytest.mark.endure
+
+RELEASE_1 = """
+import os, pathlib, signal, time
+import fencepost
+
+outbox = fencepost.Outbox()
+outbox.handlers("shop", guarantee="naked", allow_duplicates=True)
+
+@outbox.effect("charge", resource="shop", payload=dict)
+def charge(context, order):
+    with open("charges", "a") as file:
+        print(context.operation_id, file=file)
+    if order.get("kill"):
+        os.kill(os.getpid(), signal.SIGKILL)
+    while order.get("wait") and not pathlib.Path("go").exists():
+        time.sleep(0.01)
+    return {"charged": order["cents"]}
+"""
+RELEASE_2 = f"""{RELEASE_1}
+@outbox.effect("refund", resource="shop", payload=dict)
+async def refund(context, order):
+    return "refunded"
+"""
+DEFINITIONS = """
+[resources.shop]
+kind = "service"
+url = "{url}"
+secret_env = "SHOP_SECRET"
+guarantee = "naked"
+allow_duplicates = true
+max_attempts = 1
+backoff_max = "200ms"
+effects.charge = {{}}
+effects.refund = {{}}
+"""
+
+
+async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
+    (tmp_path / "effects.py").write_text(RELEASE_1)
+    worker = WorkerProcess(tmp_path)
+    options = {"definitions": DEFINITIONS.format(url=worker.url), "environment": {"SHOP_SECRET": SECRET}}
+    async with worker, LocalCluster(tmp_path / "cluster", nodes=["n1"], **options) as cluster:
+        cluster.start()
+        await cluster.ready()
+
+        def status() -> str:
+            command = [*node_command(), "status", "--endpoints", cluster.endpoints["n1"]]
+            done = subprocess.run(command, capture_output=True, text=True)
+            return " ".join((done.stdout + done.stderr).split())
+
+        async with cluster.client(timeout_s=60) as client:
+
+            async def reached(operation_id: str, state: str) -> None:
+                async def look() -> bool:
+                    return (await client.get(operation_id)).state == state
+
+                await eventually_async(look, within_s=60, what=f"{operation_id} is {state}")
+
+            await client.submit(Command("r", "shop", "refund", "", {}), wait=Wait.COMMITTED)
+            assert "the service of resource shop lacks these effects, whose commands wait: refund" in status()
+
+            # A worker that is asked to stop finishes its call.
+            slow = asyncio.create_task(client.submit(Command("a", "shop", "charge", "", {"cents": 5, "wait": True})))
+            await eventually_async(lambda: asyncio.to_thread((tmp_path / "charges").exists), within_s=60, what="call")
+            process = worker.process
+            process.send_signal(signal.SIGTERM)
+            await eventually_async(lambda: asyncio.to_thread(lambda: not worker.ready()), within_s=60, what="closed")
+            (tmp_path / "go").touch()
+            assert (await slow).result == b'{"charged":5}'
+            assert await asyncio.to_thread(process.wait, 60) == 0
+
+            (tmp_path / "effects.py").write_text(RELEASE_2)
+            await worker.start()
+            await reached("r", "succeeded")
+            assert "lacks" not in status()
+
+            await client.submit(Command("k", "shop", "charge", "", {"cents": 1, "kill": True}), wait=Wait.COMMITTED)
+            await reached("k", "in-doubt")
+    assert (tmp_path / "charges").read_text().split() == ["a", "k"]
