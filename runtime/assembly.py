@@ -17,6 +17,7 @@ from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.errors import AcknowledgedLost
 from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
+from ..raft.core.on_end import OnEndByEffect
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
 from ..raft.effects.context import Definition
@@ -51,7 +52,7 @@ from ..raft.node.readiness import readiness
 from ..raft.node.runner import BlockingRunner
 from ..raft.node.service import ClientService
 from ..raft.node.snapshots import SnapshotKeeper
-from ..raft.outbox.codec import OnEndByEffect, Retention
+from ..raft.outbox.codec import Retention
 from ..raft.outbox.machine import OutboxMachine
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource, Transport
 from ..storage.identity import DataDirectory

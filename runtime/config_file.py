@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from ..raft.core.errors import ConfigurationError
+from ..raft.core.on_end import OnEnd
 from ..raft.core.options import SECOND
-from ..raft.outbox.codec import OnEnd
 from ..raft.outbox.operation_id import FUTURE_NS_MAX
 from ..resources.common.on_end import OnEndSettings
 from ..resources.common.registration import ResourceSettings

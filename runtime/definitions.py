@@ -7,7 +7,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ..raft.outbox.codec import OnEndByEffect
+from ..raft.core.on_end import OnEndByEffect
 from ..raft.ports import Resource
 from ..resources.common.on_end import on_end_problems
 from ..resources.common.registration import Finding, ResourceSettings

@@ -8,10 +8,10 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..raft.core.on_end import OnEndByEffect
 from ..raft.effects.policy import ActivationPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
 from ..raft.node.runner import BlockingRunner, ThreadRunner
-from ..raft.outbox.codec import OnEndByEffect
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource
 from ..storage.disk import Disk
 from ..storage.log_store import FileLogStore

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ...raft.core.entry import EntryKind
+from ...raft.core.on_end import is_follow_up_id
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.codec import Redrive, decode, digest
 from ...raft.outbox.operation import TERMINAL, Operation, OperationState
@@ -81,7 +82,7 @@ class EffectCommitted(Property):
     def _check(self, call: ResourceCall, attempt: AttemptRecord) -> None:
         index = self._submitted_at(attempt.index)
         what = f"{attempt.operation_id!r} took effect in {text(call)} as the command at index {index}"
-        if index <= max(self.ledger.base, self.ledger.reference.start_index):
+        if index <= max(self.ledger.base, self.ledger.reference.start_index) or is_follow_up_id(attempt.operation_id):
             self._check_older(what, call, attempt)
             return
         command = self.ledger.commands.get(index)
@@ -103,7 +104,7 @@ class EffectCommitted(Property):
         return self.ledger.first_index.get(redrive.operation_id, 0) if isinstance(redrive, Redrive) else place
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
-        """Check a command that predates the known log against the replayed state."""
+        """Check a follow-up, or a command that predates the known log, against the replayed state."""
         operation = self.ledger.reference.at_end().machine.operations.get(attempt.operation_id)
         if (
             operation is None

@@ -112,7 +112,7 @@ class Ledger:
         lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if _is_outbox(each, REDRIVE))
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
         if self.term_at(kept_index) != kept_term:  # A forced recovery commits entries that the old cluster overruled.
-            ledger.unknowable |= set(self.first_index)
+            ledger.unknowable |= {*self.first_index, *self.reference.at_end().machine.operations}
         return ledger
 
     def members(self) -> list[ObservedNode]:

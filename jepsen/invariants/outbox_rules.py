@@ -93,12 +93,7 @@ class OutboxRules(Property):
         self._replay: Replay | None = None
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        replay = self._replay
-        if replay is None or replay.applier.last_applied < self.ledger.reference.start_index:
-            replay = self._replay = self.ledger.reference.fresh()
-        applied = replay.applier.last_applied
-        if applied < entries[0].index - 1:
-            replay.applier.apply(self.ledger.slice(applied + 1, entries[0].index - 1))
+        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
         for entry in entries:
             if entry.index > replay.applier.last_applied:
                 self._apply(replay, entry)

@@ -29,6 +29,7 @@ from .effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, Outcom
 from .election_safety import ElectionSafety
 from .equal_state import EqualState
 from .fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
+from .follow_ups import OneFollowUp
 from .leader_append_only import LeaderAppendOnly
 from .leader_completeness import LeaderCompleteness
 from .lease import Lease
@@ -73,6 +74,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     Authority,
     ActivationBarrier,
     OutboxRules,
+    OneFollowUp,
     BoundedConcurrency,
     TrueAnswers,
     PauseHolds,

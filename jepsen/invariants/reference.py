@@ -68,6 +68,12 @@ class Reference:
             made.applier.adopt(made.applier.prepare(self._start), self.start_index)
         return made
 
+    def caught_up(self, replay: Replay | None, index: int) -> Replay:
+        """A property's own replay, or a fresh one, after at least ``index``."""
+        if replay is None or replay.applier.last_applied < self.start_index:
+            replay = self.fresh()
+        return self._advance(replay, index)
+
     def at_end(self) -> Replay:
         """The state after everything that is committed."""
         return self._advance(self._front, self._ledger.last_index)

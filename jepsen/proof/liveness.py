@@ -114,6 +114,8 @@ class Liveness:
 
     def _open_commands(self, leader: SimNode) -> str:
         """Describe an unfinished command, ignoring those in doubt or in a blocked lane."""
+        if leader.machine.follow_ups:
+            return "follow-ups wait for their index"
         for resource, pending in leader.machine.pending.items():
             policy = self._world.resources[resource].spec.dispatch if resource in self._world.resources else None
             blocks = policy is not None and policy.on_dead is OnDead.BLOCK

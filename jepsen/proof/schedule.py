@@ -56,6 +56,8 @@ TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (80
 HOLDERS = 3
 HOLDERS_EVERY = 16
 """Every sixteenth seed has holders of scopes, and their faults in addition to the others."""
+ON_END_EVERY = 4
+"""Every fourth seed has follow-ups, if its cluster starts empty and at a level that allows them."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 DISASTERS = ("cluster.restore", "cluster.force")
 EXTRAS = {
@@ -100,6 +102,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
     settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders} | dict(focus.settings)
+    on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
+    settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in HARD_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from ...raft.core.level import SUPPORTED_LEVEL
+from ...raft.core.on_end import OnEnd, OnEndByEffect
 from ...raft.core.options import MILLISECOND, SECOND, Options
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ...raft.handlers import Permanent, Retryable
@@ -47,7 +48,7 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
 def specs(
     names: str, share: float, on_dead: str = "continue", queryable: bool = False, horizon_ns: int = 0, rate: int = 0
 ) -> list[ResourceSpec]:
-    effects = {"credit": failing(share)}
+    effects = {"credit": failing(share), "settle": failing(share)}
     known = {
         "ledger": ResourceSpec("ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=WAYS),
         "wide": ResourceSpec(
@@ -65,6 +66,12 @@ def specs(
         limited = replace(dispatch, horizon_ns=horizon_ns)
         known["keyed"] = known["keyed"]._replace(dispatch=limited, key_lifetime_ns=horizon_ns + KEY_MARGIN_NS)
     return [known[name] for name in names.split()]
+
+
+def on_end_of(settings: Parameters) -> OnEndByEffect:
+    """Each resource reports its endings to the next one."""
+    names = str(settings["resources"]).split() if settings.get("on_end") else []
+    return {(names[at - 1], "credit"): OnEnd(name, "settle") for at, name in enumerate(names)}
 
 
 def options_of(settings: Parameters) -> Options:
@@ -102,6 +109,7 @@ def world_of(plan: Plan) -> World:
         ),
         application=Application,
         level=int(settings.get("level", SUPPORTED_LEVEL)),
+        on_end=on_end_of(settings),
         retention=Retention(int(settings.get("retention_s", 0)) * SECOND, 0),
         network=NetworkSettings(delay_spread_ns=int(settings["delay_spread_us"]) * 1000),
         disk=DiskSettings(

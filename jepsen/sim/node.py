@@ -96,6 +96,7 @@ class SimNode(AssembledNode):
             activation_policies={spec.name: spec.activation for spec in specs},
             dispatch_policies={spec.name: spec.dispatch for spec in specs},
             retention=world.retention,
+            on_end=world.on_end,
             segment_bytes=world.disk_settings.segment_bytes,
             initial_level=world.level,
         )

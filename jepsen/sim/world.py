@@ -16,6 +16,7 @@ from ...raft.core.configuration import Change, Configuration
 from ...raft.core.errors import CommittedConflict, FencepostError, StateDiverged, StateMiscounted, StorageError
 from ...raft.core.events import Role, RoleChange, Transition
 from ...raft.core.level import SUPPORTED_LEVEL
+from ...raft.core.on_end import OnEndByEffect
 from ...raft.core.options import MILLISECOND, SECOND, Options
 from ...raft.core.token import FencingToken
 from ...raft.node.loop import RaftLoop
@@ -58,11 +59,13 @@ class World:
         observers: Sequence[Observer] = (),
         retention: Retention = Retention(),  # noqa: B008 - immutable
         level: int = SUPPORTED_LEVEL,
+        on_end: OnEndByEffect | None = None,
         application: Callable[[], Registers] = Registers,
     ) -> None:
         self.application = application
         """Makes a node's state machine for plain proposals."""
         self.retention = retention
+        self.on_end = on_end or {}
         self.level = level
         """The feature level with which a new cluster starts."""
         self.incarnation = 1

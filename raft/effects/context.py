@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ..api.health import Pause
+from ..core.on_end import OnEndByEffect
 from ..core.token import FencingToken
-from ..outbox.codec import OnEndByEffect, OutcomeRow, Retention
+from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..ports import Clock, Randomness, Resource
 from .late_successes import LateSuccesses

@@ -13,10 +13,11 @@ from ..api.method import Reply, Token, serves, to_wire
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
+from ..core.on_end import OnEndByEffect
 from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.changes import Changes
-from ..outbox.codec import OnEndByEffect, OutcomeRow, Retention
+from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.operation import Operation, OperationState
 from ..ports import Clock, Fence, Randomness, Resource

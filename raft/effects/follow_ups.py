@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from ..core.errors import FencepostError
-from ..outbox.codec import Definitions, Enqueue, OnEndByEffect
+from ..core.on_end import OnEndByEffect
+from ..outbox.codec import Definitions, Enqueue
 from .context import EffectsContext
 from .proposing import propose
 
@@ -24,6 +25,8 @@ class FollowUps:
         self._incarnation = incarnation
         self._recorded: OnEndByEffect | None = None
         """The definitions that hold for every entry that is proposed from now on."""
+        self._source: OnEndByEffect | None = None
+        """This node's definitions when they were recorded."""
         self._enqueuing = False
         self.blocked: frozenset[str] = frozenset()
         """The resources whose commands must not end, because the feature level allows no follow-ups."""
@@ -31,7 +34,7 @@ class FollowUps:
     @property
     def is_current(self) -> bool:
         """Whether :meth:`record_definitions` has nothing to do."""
-        return self._context.on_end is self._recorded
+        return self._context.on_end is self._source
 
     def record_definitions(self) -> None:
         """Propose this node's definitions if the log has others. Call it before proposing anything that ends a command.
@@ -41,19 +44,23 @@ class FollowUps:
         machine, wanted = self._context.machine, self._context.on_end
         if machine.level < 3 and wanted:
             self.blocked = frozenset(resource for resource, _ in wanted)
-            self._recorded = None
+            self._not_recorded()
             with suppress(FencepostError):  # A new cluster that has not settled its level does so when asked.
                 self._context.require_level("on_end", 3)
             return
         current = machine.on_end if self._recorded is None else self._recorded
         restored = self._recorded is None and machine.incarnation != self._incarnation
+        # This node can cancel or expire the commands of a resource that it lacks, and knows nothing of its ``on_end``.
+        # What is kept cannot close a cycle, because this node's own definitions lead only to resources that it has.
+        kept = {key: on_end for key, on_end in current.items() if key[0] not in self._context.resources}
+        self._source, wanted = wanted, {**kept, **wanted}
         if wanted != current or (wanted and restored):
             rows = [(resource, effect, on_end) for (resource, effect), on_end in sorted(wanted.items())]
             propose(self._context.node_loop, Definitions(self._incarnation, rows), failed=self._not_recorded)
         self._recorded, self.blocked = wanted, frozenset()
 
     def _not_recorded(self) -> None:
-        self._recorded = None
+        self._recorded = self._source = None
 
     def enqueue(self) -> None:
         """Propose an entry for each follow-up that waits for its index, one round at a time."""

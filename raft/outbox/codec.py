@@ -6,7 +6,6 @@ The client encodes a submission once, and the same bytes are appended, replicate
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Annotated, Any, NamedTuple
@@ -15,6 +14,7 @@ import msgspec
 
 from ..core.entry import new_tuple
 from ..core.errors import CommandInvalid, UnknownEntry
+from ..core.on_end import FOLLOW_UP_PREFIX, OnEnd, is_follow_up_id
 from ..core.token import FencingToken
 from ..metadata import NO_METADATA, CarriesMetadata, add_trace, check_metadata, plain_metadata
 from ..values import UNPRINTABLE, InvalidValue, check_limits
@@ -46,11 +46,6 @@ LANE_BYTES_MAX = 512
 NOTE_BYTES_MAX = 1000
 TIME_NS_MAX = 1 << 62
 PAYLOAD_BYTES_MAX = 1 << 20
-
-ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
-"""The states that can have a follow-up."""
-FOLLOW_UP_PREFIX = "on-end-"
-is_follow_up_id = re.compile(FOLLOW_UP_PREFIX + "[0-9a-f]{32}").fullmatch
 
 
 class Command(NamedTuple):
@@ -201,18 +196,6 @@ class Uncertain(NamedTuple):
     indexes: list[int]
     in_doubt: bool
     """Whether they go in doubt, because the resource would not recognise a repeat."""
-
-
-class OnEnd(NamedTuple):
-    """The effect that receives a follow-up command whenever a command of another effect ends in one of ``states``."""
-
-    resource: str
-    effect: str
-    states: tuple[str, ...] = ENDINGS
-
-
-OnEndByEffect = Mapping[tuple[str, str], OnEnd]
-"""By the resource and effect of the command that ends."""
 
 
 class Definitions(NamedTuple):

@@ -12,16 +12,16 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
-from contextlib import suppress
 
 import msgspec
 
 from ..core.entry import Entry
+from ..core.on_end import FOLLOW_UP_PREFIX, is_follow_up_id
 from ..values import InvalidValue, parse
 from .bookkeeping import HISTORY_ROWS_MAX
-from .codec import FOLLOW_UP_PREFIX, PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields, is_follow_up_id
+from .codec import PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
 from .lifecycle import SubmitResult
-from .operation import AT_REST, HistoryRow, Operation, OperationState
+from .operation import AT_REST, HistoryRow, Operation, OperationState, attach_metadata
 from .state import FollowUp, OutboxState
 from .state_digest import follow_up_term, operation_terms, sum_of
 
@@ -61,6 +61,7 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[Operation]
             result=operation.result,
             error=operation.error,
             request=operation.payload,
+            metadata=dict(sorted(operation.metadata.items())),
         )
         state.follow_ups[follow_up.id] = follow_up
         state.terms = sum_of(state.terms + follow_up_term(follow_up))
@@ -85,7 +86,7 @@ def command_of(follow_up: FollowUp, index: int = 0) -> Operation:
     earlier incarnation may have executed.
     """
     fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up)
-    return Operation(
+    operation = Operation(
         follow_up.id,
         *fields,
         digest_fields(*fields),
@@ -95,6 +96,7 @@ def command_of(follow_up: FollowUp, index: int = 0) -> Operation:
         rows=[HistoryRow(index, follow_up.time_ns, OperationState.COMMITTED, 0, None, "")],
         place=index,
     )
+    return attach_metadata(operation, follow_up.metadata)
 
 
 def find_command(state: OutboxState, operation_id: str) -> Operation | None:
@@ -112,10 +114,12 @@ def follow_ups_of(state: OutboxState, operation: Operation) -> Iterator[tuple[Hi
 
 def origin_of(operation: Operation) -> str | None:
     """If the operation is a follow-up, the id of the command whose ending it reports."""
-    with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
-        if is_follow_up_id(operation.operation_id):
-            return msgspec.json.decode(operation.payload, type=_Origin).command_id
-    return None
+    if not is_follow_up_id(operation.operation_id):
+        return None
+    try:
+        return msgspec.json.decode(operation.payload, type=_Origin).command_id
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return None  # A client of an earlier version has used such an id.
 
 
 def _id_of(state: OutboxState, operation: Operation, ending: HistoryRow) -> str:
@@ -154,7 +158,8 @@ def _payload_of(follow_up: FollowUp) -> bytes:
 
 def _embedded(data: bytes) -> msgspec.Raw | str | None:
     """JSON as it is, and anything else as text. The brackets count the level of nesting that the payload adds."""
-    with suppress(InvalidValue):
-        if len(parse(b"[%b]" % data)) == 1:
-            return msgspec.Raw(data)
-    return data.decode("utf-8", "backslashreplace") or None
+    try:
+        is_json = len(parse(b"[%b]" % data)) == 1
+    except InvalidValue:
+        is_json = False
+    return msgspec.Raw(data) if is_json else data.decode("utf-8", "backslashreplace") or None

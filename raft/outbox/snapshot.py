@@ -14,8 +14,9 @@ import msgspec
 
 from ..core.contents import Contents, Volume, VolumeName
 from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
+from ..core.on_end import OnEnd
 from .blocks import Block
-from .codec import Activation, OnEnd, Retention
+from .codec import Activation, Retention
 from .operation import FINAL, Operation, OperationWithMetadata, as_stored
 from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge

@@ -7,9 +7,10 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ..core.on_end import OnEnd
 from .archive import Archive
 from .capture import Captures
-from .codec import Activation, Election, OnEnd, Retention
+from .codec import Activation, Election, Retention
 from .operation import TERMINAL, Operation, OperationState
 from .tables import ID_PARTS, INDEX_BITS, OperationsById, OperationsByIndex, Remembered
 
@@ -60,6 +61,7 @@ class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     result: bytes
     error: str
     request: bytes
+    metadata: dict[str, str] = {}
 
 
 class OutboxState:

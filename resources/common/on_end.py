@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...raft.outbox.codec import ENDINGS, OnEnd, OnEndByEffect
+from ...raft.core.on_end import ENDINGS, OnEnd, OnEndByEffect
 from .settings import TEXT, Kind, did_you_mean, setting, show
 
 

@@ -12,9 +12,9 @@ import msgspec
 
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import CommandInvalid, ConfigurationError
+from ...raft.core.on_end import OnEnd
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext, Retryable
-from ...raft.outbox.codec import OnEnd
 from ...raft.values import InvalidValue, dumps, encode, plain, typed_decoder
 from ...resources.common.on_end import parse_states
 from ...resources.python.adapter import Handler

@@ -32,6 +32,7 @@ from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown
 from ...transport.codec import ErrorBody, error_of
 from .pacing import Pacer
+from .watching import Watchers
 
 if TYPE_CHECKING:
     from ..node import ComposedNode
@@ -57,6 +58,7 @@ class Backend:
         self.confirmed_reads = asyncio.Semaphore(4)
         self.batch_windows = asyncio.Semaphore(16)
         self.in_flight: dict[str, tuple[Session, Command]] = {}
+        self.watchers = Watchers(node.loop)
         self.requests = 0
         self.responses: Counter[int] = Counter()
         self._crowded = False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Annotated, Any, Literal
@@ -19,7 +20,7 @@ from ...raft.api import commands as api
 from ...raft.api.method import Int64, QueryReply
 from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
 from ...raft.outbox import codec
-from ...raft.outbox.operation import TERMINAL, OperationState
+from ...raft.outbox.operation import AT_REST, TERMINAL, OperationState
 from ...raft.ports import Answer, Wait
 from ...raft.times import moment_ns
 from ...transport.http_messages import CONNECTION, JSON, idempotency_key
@@ -45,6 +46,8 @@ BATCH_LINES_MAX = 10_000
 _WINDOW = 256
 """Lines of a batch that are in flight together."""
 WAITS = {None: Wait.COMMITTED, "accepted": Wait.ACCEPTED, "committed": Wait.COMMITTED, "done": Wait.DONE}
+_REREAD_S = 1.0
+"""A waiting read is repeated this often, since this node may be cut off or skip entries by a snapshot."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
@@ -104,6 +107,11 @@ class CommandList(QueryReply):
 
 class ReadQuery(Input, frozen=True):
     consistency: Literal["linearizable", "stale"] = "linearizable"
+
+
+class GetQuery(ReadQuery, frozen=True):
+    wait: Annotated[Literal["done"], Meta(description="Wait until it has finished or is in doubt.")] | None = None
+    timeout: Duration = "30s"
 
 
 class ListQuery(ReadQuery, frozen=True):
@@ -278,9 +286,26 @@ def _query_time_ns(text: str | None) -> int:
 
 
 async def get_command(call: Call) -> Any:
-    """Show a command with its history."""
-    command = await call.ask(api.GetCommand)
+    """Show a command with its history.
+
+    With `wait`, the answer comes when the command has finished or is in doubt, or else after `timeout`.
+    """
+    command = await (_get_when_done(call) if call.query.wait else call.ask(api.GetCommand))
     return replace(command, payload=stored_value(command.payload.encode()))
+
+
+async def _get_when_done(call: Call) -> api.CommandDetail:
+    if CONNECTION in call.scope and (task := asyncio.current_task()):
+        call.scope[CONNECTION].on_lost = task.cancel
+    now = asyncio.get_running_loop().time
+    deadline = now() + seconds(call.query.timeout)
+    with call.backend.watchers.watch(call.path["id"]) as ended:
+        while (command := await call.ask(api.GetCommand)).state not in AT_REST and now() < deadline:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(min(deadline, now() + _REREAD_S)):
+                    await ended.wait()
+            ended.clear()
+    return command
 
 
 async def cancel_command(call: Call) -> Any:
@@ -317,5 +342,5 @@ OPERATIONS = (
     Operation("POST", "/v1/commands/{id}/redrive", redrive_command, api.Decision, body=Redrive),
     Operation("POST", "/v1/commands/{id}/discard", discard_command, api.Decision, body=Note),
     Operation("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),
-    Operation("GET", "/v1/commands/{id}", get_command, Command, ReadQuery),
+    Operation("GET", "/v1/commands/{id}", get_command, Command, GetQuery),
 )

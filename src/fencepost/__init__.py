@@ -66,9 +66,9 @@ if TYPE_CHECKING:
         WrongState,
     )
     from .raft.core.level import LevelTooLow, UpgradeRefused
+    from .raft.core.on_end import OnEnd
     from .raft.core.token import FencingToken
     from .raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
-    from .raft.outbox.codec import OnEnd
     from .raft.ports import (
         Answer,
         Answered,
@@ -234,7 +234,7 @@ _HOMES = {
     "Effect": "runtime.embedding.effects",
     "Ending": "runtime.embedding.effects",
     "FollowUpLink": "raft.api.commands",
-    "OnEnd": "raft.outbox.codec",
+    "OnEnd": "raft.core.on_end",
     "EffectContext": "raft.handlers",
     "ExactNumber": "raft.values",
     "Fence": "raft.ports",

@@ -9,12 +9,12 @@ from fencepost.testing import Cluster, simulate
 
 
 def test_a_handler_receives_each_ending():
-    outbox, endings = Outbox(), []
+    outbox, endings = Outbox(), asyncio.Queue()
     outbox.handlers("shop", guarantee="keyed")
 
     @outbox.effect("settle", resource="shop", payload=Ending)
     async def settle(context, ending) -> None:
-        endings.append(ending)
+        endings.put_nowait(ending)
 
     @outbox.effect("charge", resource="shop", payload=int, on_end=settle)
     async def charge(context, cents) -> str:
@@ -26,10 +26,10 @@ def test_a_handler_receives_each_ending():
         async with Cluster(1, outbox=lambda: outbox):
             await outbox.submit(charge, 5, id="a", lane="x")
             await outbox.submit(charge, -5, id="b", lane="x")
-            await asyncio.sleep(2)
+            return [await endings.get(), await endings.get()]
 
-    simulate(main())
-    assert [(each.command_id, each.state, each.request, each.result, bool(each.error)) for each in endings] == [
+    received = simulate(main())
+    assert [(each.command_id, each.state, each.request, each.result, bool(each.error)) for each in received] == [
         ("a", "succeeded", 5, "ch_1", False),
         ("b", "failed", -5, None, True),
     ]

@@ -17,6 +17,7 @@ from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.main import fencepost as root
 from fencepost.raft import api
+from fencepost.resources.common.on_end import OnEndSettings
 from fencepost.resources.common.settings import Setting, format_duration, format_size, settings_of
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime import config
@@ -181,6 +182,9 @@ def _configuration() -> Iterator[str]:
     yield from _by_kind(_KINDS)
     yield "## [resources.NAME.effects.EFFECT]\n"
     yield from _by_kind({kind: each.effect_type for kind, each in _KINDS.items()})
+    yield "## [resources.NAME.effects.EFFECT.on_end]\n"
+    yield "An effect of any kind can have a [follow-up](../follow-ups.md).\n"
+    yield from _settings(OnEndSettings)
     yield "## [sources.NAME]\n"
     yield "Every [source](../sources.md) needs a `kind`: `postgres` or `sqlite`.\n"
     yield from _by_kind(SOURCE_KINDS)

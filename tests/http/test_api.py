@@ -55,6 +55,17 @@ async def test_a_key_is_executed_once_whichever_way_it_is_sent(http):
     assert ledger(http) == [1, 1, 1]
 
 
+async def test_a_read_can_wait_for_the_end(http, monkeypatch):
+    monkeypatch.setattr(commands, "_REREAD_S", 3600)
+    await submit(http, "a", WAITS)
+    waiting = asyncio.ensure_future(http.get("/v1/commands/a?wait=done&timeout=1h"))
+    assert (await http.get("/v1/commands/a?wait=done&timeout=20ms")).json()["state"] == "committed"
+    assert not waiting.done()
+    await http.post("/v1/commands/a/cancel")
+    assert (await waiting).json()["state"] == "cancelled"
+    assert problem(await http.get("/v1/commands/unknown?wait=done")) == (404, "NOT_FOUND")
+
+
 async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
     late = await submit(http, "a", WAITS, wait="done", timeout="0.001ms")
     assert (*problem(late), late.json()["outcome"], late.json()["id"]) == (504, "OUTCOME_UNKNOWN", "unknown", "a")

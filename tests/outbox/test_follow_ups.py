@@ -5,6 +5,7 @@ import json
 import pytest
 
 from fencepost import CommandInvalid, OnEnd
+from fencepost.raft.core.on_end import ENDINGS
 from fencepost.raft.outbox import codec
 from fencepost.raft.outbox.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
 from fencepost.raft.outbox.follow_ups import find_command, follow_ups_of, origin_of
@@ -15,7 +16,7 @@ from fencepost.raft.values import DEPTH_MAX, parse
 from .script import RESOURCE, Script
 
 
-def script_with(states=codec.ENDINGS, incarnation=1):
+def script_with(states=ENDINGS, incarnation=1):
     script = Script()
     script.machine.level_raised(3, 0)
     script.write(Definitions(incarnation, [(RESOURCE, "credit", OnEnd("shop", "settle", states))]))
@@ -129,6 +130,17 @@ def test_any_request_and_result_give_a_valid_payload(payload, result, expected):
     fields = parse(follow_up.payload)
     assert (fields["request"], fields["result"], fields.get("omitted")) == expected
     assert len(follow_up.payload) <= codec.PAYLOAD_BYTES_MAX
+
+
+def test_a_follow_up_inherits_the_metadata():
+    script = script_with()
+    script.write(codec.with_metadata(Command("a", RESOURCE, "credit", "", b"{}"), {"tenant": "7", "by": "web"}))
+    script.write(Cancel("a", script.token, False, ""))
+    restored = OutboxMachine()
+    restored.restore(script.machine.snapshot())
+    [follow_up] = enqueue(script)
+    restored.apply(script.entries[-1])
+    assert (follow_up.metadata, restored.state_hash()) == ({"tenant": "7", "by": "web"}, script.machine.state_hash())
 
 
 def test_a_snapshot_keeps_definitions_and_waiting_follow_ups():

@@ -13,6 +13,7 @@ from fencepost.resources.common.named_parameters import number_parameters
         ("SELECT :a", "SELECT $1", ("a",)),
         ("SELECT :a, :b, :a", "SELECT $1, $2, $1", ("a", "b")),
         ("SELECT :a::numeric(10,2)", "SELECT $1::numeric(10,2)", ("a",)),
+        ("SELECT :a.b.0::int, t.c", "SELECT $1::int, t.c", ("a.b.0",)),
         ("SELECT now()::date", "SELECT now()::date", ()),
         ("SELECT ':a', :b", "SELECT ':a', $1", ("b",)),
         ("SELECT 'it''s :a', :b", "SELECT 'it''s :a', $1", ("b",)),

@@ -101,6 +101,13 @@ async def test_a_value_that_does_not_fit_fails_alone(
     assert says in outcomes[1].error
 
 
+async def test_parameters_name_nested_fields(postgres: PostgresServer) -> None:
+    payloads = ({"result": {"body": {"id": "ch_1"}}}, {"result": None})
+    attempts = [attempt_of(each, f"op{at}", at, effect="echo") for at, each in enumerate(payloads, 1)]
+    outcomes = await run(postgres, {"echo": "SELECT :result.body.id::text AS id"}, *attempts)
+    assert [json.loads(each.result) for each in outcomes] == [{"id": "ch_1"}, {"id": None}]
+
+
 async def test_what_every_statement_knows_of_its_operation(postgres: PostgresServer) -> None:
     sql = "SELECT :operation_id::text AS id, :lane::text AS lane, :log_index::bigint AS at, :payload::jsonb AS body"
     (outcome,) = await run(postgres, {"look": sql}, attempt_of({"x": 1}, "op", 7, lane="k", effect="look"))

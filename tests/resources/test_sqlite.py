@@ -130,6 +130,20 @@ async def test_parameters_of_fencepost_win_over_the_payload(open_ledger: Open) -
     assert json.loads(outcome.result) == {"o": "a7", "l": "k", "i": 7, "p": json.dumps(payload)}
 
 
+async def test_parameters_name_nested_fields(open_ledger: Open, path: Path) -> None:
+    resource = await open_ledger("SELECT :r.body.id AS id, :r.list.1 AS item, ':r.body' AS text -- :no.such")
+    outcomes = await run(resource, {"r": {"body": {"id": 7}, "list": [1, 2]}}, {"r": None}, {})
+    assert [json.loads(each.result) for each in outcomes[:2]] == [
+        {"id": 7, "item": 2, "text": ":r.body"},
+        {"id": None, "item": None, "text": ":r.body"},
+    ]
+    assert "the payload has no 'r', which the SQL needs as :r.body.id" in outcomes[2].error
+    await resource.close()
+    inserting = await open_ledger("INSERT INTO entries(account, cents) VALUES (:r.account, :r.cents)")
+    await run(inserting, *({"r": {"account": f"a{n}", "cents": n}} for n in range(1, 6)), start=10)
+    assert query(path, "SELECT sum(cents) FROM entries") == [(15,)]
+
+
 async def test_a_payload_that_is_no_json_can_be_stored_whole(open_ledger: Open) -> None:
     resource = await open_ledger("SELECT typeof(:payload) AS kind")
     text, blob = await run(resource, b"no json", b"\xff\x00")

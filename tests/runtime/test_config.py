@@ -320,3 +320,22 @@ def test_the_digest_is_of_definitions_not_of_places(tmp_path: Path) -> None:
     other = ledger.effect_type(sql="INSERT INTO entries VALUES (:account, 0)")
     changes: list[dict[str, Any]] = [{"effects": {"credit": other}}, {"max_attempts": 3}, {"schema": "x"}]
     assert len({same, *(with_ledger(**change) for change in changes)}) == 4
+
+
+@pytest.mark.parametrize(
+    ("on_end", "problem"),
+    [
+        ('"ledger.credit"', "on_end: must be a table such as"),
+        ('{resource = "ledger"}', "on_end.effect: missing"),
+        ('{resource = "ledger", effect = "credit", states = ["in_doubt"]}', "did you mean 'in-doubt'?"),
+        ('{resource = "legder", effect = "credit"}', "there is no resource 'legder'; did you mean 'ledger'?"),
+        ('{resource = "ledger", effect = "settle"}', "resource 'ledger' has no effect 'settle'"),
+        ('{resource = "ledger", effect = "credit"}', "would never end: ledger.credit -> ledger.credit"),
+    ],
+)
+def test_a_wrong_on_end_is_refused(tmp_path: Path, on_end: str, problem: str) -> None:
+    try:
+        [found], _ = check_definitions(read(tmp_path, f"{GOOD}{LEDGER}on_end = {on_end}\n"))
+    except ConfigurationError as error:
+        [found] = error.tried
+    assert problem in found

@@ -1,0 +1,90 @@
+"""Each ending of a command has exactly one follow-up (docs/follow-ups.md).
+
+The expected follow-ups come from the definitions of the simulated resources, not from those in the log, so a leader
+that fails to record them is caught too. The properties of effects then hold for follow-ups as for any other command.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.invariants import Summary
+from ...raft.outbox.codec import ENQUEUE
+from ...raft.outbox.operation import Operation
+from ...raft.outbox.state import FollowUp
+from .ledger import Ledger
+from .observed import ObservedNode
+from .property import Property
+from .reference import Replay
+
+
+class OneFollowUp(Property):
+    name = "one follow-up"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._replay: Replay | None = None
+        self._ids: set[str] = set()
+        """The ids of all follow-ups, including those that a restore has lost."""
+        self._lanes: dict[int, str] = {}
+        """By the index of a command: the lane of its last follow-up."""
+
+    def incarnation_began(self, kept_index: int) -> None:
+        self._replay, self._lanes = None, {}
+
+    def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
+        if not self.ledger.world.on_end:
+            return
+        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
+        for entry in entries:
+            if entry.index > replay.applier.last_applied:
+                self._apply(replay, entry)
+
+    def _apply(self, replay: Replay, entry: Entry) -> None:
+        machine = replay.machine
+        tables = (*machine.pending.values(), *machine.dead.values())
+        states = {operation: operation.state for table in tables for operation in table.values()}
+        waiting = list(machine.follow_ups.values())
+        replay.applier.apply([entry])
+        if waiting and entry.kind == EntryKind.OUTBOX and entry.data[1] == ENQUEUE:
+            self._enqueued(entry, waiting.pop(0), machine.by_index.get(entry.index))
+        now = list(machine.follow_ups.values())
+        if now[: len(waiting)] != waiting:
+            raise self.broken(f"entry {entry.index} drops or reorders follow-ups: {waiting} became {now}")
+        created = now[len(waiting) :]
+        for operation, state in states.items():
+            on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
+            if on_end is None or operation.state is state or operation.state not in on_end.states:
+                continue
+            own = [each for each in created if each.command_id == operation.operation_id]
+            expected = [(on_end.resource, on_end.effect, operation.state, operation.result, operation.payload)]
+            if [(each.resource, each.effect, each.state, each.result, each.request) for each in own] != expected:
+                raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
+            created.remove(own[0])
+            self._check_names(operation, own[0])
+        if created:
+            raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
+
+    def _check_names(self, operation: Operation, follow_up: FollowUp) -> None:
+        if follow_up.id in self._ids:
+            raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
+        self._ids.add(follow_up.id)
+        earlier = self._lanes.get(operation.index)
+        if earlier is not None and not (earlier and earlier == follow_up.lane):
+            raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
+        self._lanes[operation.index] = follow_up.lane
+
+    def _enqueued(self, entry: Entry, oldest: FollowUp, placed: Operation | None) -> None:
+        if placed is not None:
+            told = json.loads(placed.payload)
+            found = (placed.operation_id, placed.resource, placed.lane, told["command_id"], told["state"])
+            if found == (oldest.id, oldest.resource, oldest.lane, oldest.command_id, oldest.state):
+                return
+        raise self.broken(f"entry {entry.index} is the place of {oldest}, and holds {placed}")
+
+    def finished(self) -> None:
+        if self._replay is not None and self._replay.machine.follow_ups:
+            raise self.broken(f"follow-ups never got an index: {list(self._replay.machine.follow_ups)}")

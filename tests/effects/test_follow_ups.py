@@ -1,0 +1,105 @@
+"""What leaders do so that no ending loses its follow-up."""
+
+import json
+
+import pytest
+
+from fencepost import OnEnd
+from fencepost.jepsen.sim.node import DATA_DIRECTORY
+from fencepost.raft.effects.follow_ups import FollowUps
+from fencepost.raft.ports import Guarantee, Wait
+from fencepost.storage.forcing import force_recovery, recovered_configuration
+
+from ..node.world import ResourceSpec, World
+
+TARGET = OnEnd("shop", "settle")
+ON_END = {("ledger", "credit"): TARGET}
+
+
+def shop(guarantee=Guarantee.FENCED, *, level=3, on_end=ON_END):
+    world = World(ResourceSpec(), ResourceSpec("shop", ("settle",), guarantee=guarantee))
+    world.on_end, world.level = on_end, level
+    return world
+
+
+def delivered(world, node):
+    """The command and state of each follow-up that took effect."""
+    payloads = [json.loads(node.operation(name).payload) for _, name in world.specs[1].store.effects]
+    return [(each["command_id"], each["state"]) for each in payloads]
+
+
+def end_without_enqueuing(world, leader):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(FollowUps, "enqueue", lambda self: None)
+        world.done(leader, "a")
+        world.settle_log()
+
+
+def test_the_next_leader_delivers_a_follow_up_that_has_no_index_yet():
+    with shop() as world:
+        old = world.lead("n1")
+        end_without_enqueuing(world, old)
+        [link] = world.reply(old, "command.get", id="a", consistency="stale")["follow_ups"]
+        world.kill("n1")
+        new = world.active_leader()
+        world.settle()
+        follow_up = world.reply(new, "command.get", id=link["id"])
+        assert (link["ending"], follow_up["follows"], delivered(world, new)) == ("succeeded", "a", [("a", "succeeded")])
+        world.check_equal()
+
+
+def test_a_command_that_is_cancelled_before_any_activation_has_its_follow_up():
+    with shop() as world:
+        for node in world.nodes.values():
+            node.resources["ledger"].hang_claims = True
+        leader = world.leader()
+        world.done(leader, "a", wait=Wait.COMMITTED)
+        world.reply(leader, "command.cancel", id="a")
+        world.until(lambda: delivered(world, leader) == [("a", "cancelled")])
+        assert "ledger" not in leader.machine.tokens
+
+
+def test_new_definitions_hold_for_the_next_ending():
+    with shop(on_end={}) as world:
+        leader = world.lead("n1")
+        for name, on_end in (("before", {}), ("during", ON_END), ("after", {})):
+            leader.process.loop.call_soon(leader.effects.define_on_end, on_end)
+            world.done(leader, name)
+        world.settle()
+        assert delivered(world, leader) == [("during", "succeeded")]
+
+
+def test_a_leader_that_lacks_a_resource_keeps_its_definitions():
+    with shop() as world:
+        world.lead("n1").process.loop.call_soon(world.nodes["n1"].effects.define_on_end, {("gone", "x"): TARGET})
+        world.advance(0.1)
+        assert world.lead("n2").machine.on_end == {("gone", "x"): TARGET, **ON_END}
+
+
+def test_below_level_3_commands_wait_and_say_why():
+    with shop(level=2) as world:
+        leader = world.leader()
+        world.done(leader, "a", wait=Wait.COMMITTED)
+        world.advance(1)
+        assert "feature level 3" in world.reply(leader, "status")["resources"]["ledger"]["last_error"]
+        assert "feature level 3" in world.reply(leader, "command.get", id="a")["waiting_reason"]
+        assert world.error(leader, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
+        assert leader.operation("a").attempt == 0
+        world.reply(leader, "cluster.upgrade")
+        world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
+
+
+def test_a_follow_up_that_waited_in_a_backup_is_not_repeated_at_a_naked_resource():
+    with shop(Guarantee.NAKED) as world:
+        old = world.lead("n1")
+        end_without_enqueuing(world, old)
+        world.kill("n3")
+        world.until(lambda: delivered(world, old))
+        world.kill("n1")
+        world.kill("n2")
+        force_recovery(DATA_DIRECTORY, lambda _: recovered_configuration("n3", {}, ()), disk=world.hosts["n3"].disk)
+        world.start("n3")
+        new = world.active_leader()
+        world.advance(1)
+        [link] = world.reply(new, "command.get", id="a")["follow_ups"]
+        assert (link["state"], delivered(world, new)) == ("in-doubt", [("a", "succeeded")])
