@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import functools
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from typing import Any
 
 import click
 
-from ...raft.api.commands import CommandSummary, GetCommand, ListCommands, Transition
+from ...raft.api.commands import CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
 from ...raft.api.method import to_wire
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, CommandFailed
@@ -44,17 +44,17 @@ _SHOW_COLUMNS = (
     *_TIMES,
     "result",
     "error",
-    Column("waiting", lambda row: row.get("explanation") or row["waiting_reason"] or None),
+    Column("waiting", lambda row: row.explanation or row.waiting_reason or None),
     "payload",
     "follows",
-    Column("follow-ups", lambda row: ", ".join(map(_follow_up_text, row.get("follow_ups", ()))) or None),
+    Column("follow-ups", lambda row: ", ".join(map(_follow_up_text, row.follow_ups)) or None),
 )
 _ATTEMPT = Column("attempt", lambda row: row.attempt or None)
 _HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
 
 
-def _follow_up_text(link: Mapping[str, Any]) -> str:
-    return f"{link['id']} (reports {link['ending']} to {link['resource']}.{link['effect']}: {link['state']})"
+def _follow_up_text(link: FollowUpLink) -> str:
+    return f"{link.id} (reports {link.ending} to {link.resource}.{link.effect}: {link.state})"
 
 
 def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from ....raft.effects.follow_ups import FollowUps
 from ....raft.outbox import follow_ups, snapshot
+from ..plan import Parameters
 from ..schedule import Focus
 from .mutant import mutants_of
 
 _mutant = mutants_of("outbox")
-_SETTINGS = {"on_end": 1, "level": 3, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
+_SETTINGS: Parameters = {"on_end": 1, "level": 3, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
 _ENDINGS = Focus("operator.backlog", _SETTINGS)
 _RESTORES = Focus("cluster.restore operator.backlog", _SETTINGS)
 _RESTARTS = Focus("operator.backlog process.kill", {**_SETTINGS, "snapshot_entries": 8})
