@@ -29,7 +29,7 @@ def guard(connection: object, token: ScopeToken) -> None:
     """
     token_fields(token)
     target: Any = connection
-    if _is(target, "sqlalchemy", "Session", "scoped_session"):
+    if is_instance(target, "sqlalchemy", "Session", "scoped_session"):
         target = target.connection()
     with _translating(token):
         if isinstance(target, sqlite3.Connection):
@@ -38,21 +38,21 @@ def guard(connection: object, token: ScopeToken) -> None:
             except FenceError:
                 target.rollback()  # A deposed holder must not keep the write lock.
                 raise
-        elif _is(target, "redis.client", "Pipeline"):
+        elif is_instance(target, "redis.client", "Pipeline"):
             for command in _redis_commands(target, token):
                 target.immediate_execute_command(*command)
-        elif _is(target, "sqlalchemy", "Connection") and target.dialect.name == "postgresql":
+        elif is_instance(target, "sqlalchemy", "Connection") and target.dialect.name == "postgresql":
             if not target.exec_driver_sql(scripts.POSTGRES_INSTALLED).first():
                 target.exec_driver_sql(scripts.POSTGRES)
             target.exec_driver_sql(_postgres_call(token)).close()
-        elif _is(target, "sqlalchemy", "Connection") and target.dialect.driver == "pysqlite":
+        elif is_instance(target, "sqlalchemy", "Connection") and target.dialect.driver == "pysqlite":
             if not target.in_transaction():
                 target.begin()
             _sqlite(target.connection.driver_connection, token)
         elif (vendor := getattr(target, "vendor", "")) == "sqlite":  # Django
             target.ensure_connection()
             _sqlite(target.connection, token)
-        elif vendor == "postgresql" or _is(target, "psycopg", "Connection", "connection"):
+        elif vendor == "postgresql" or is_instance(target, "psycopg", "Connection", "connection"):
             with target.cursor() as cursor:
                 cursor.execute(scripts.POSTGRES_INSTALLED)
                 if not cursor.fetchall():
@@ -68,16 +68,16 @@ async def guard_async(connection: object, token: ScopeToken) -> None:
     token_fields(token)
     target: Any = connection
     with _translating(token):
-        if _is(target, "sqlalchemy", "AsyncSession", "AsyncConnection"):
+        if is_instance(target, "sqlalchemy", "AsyncSession", "AsyncConnection"):
             await target.run_sync(guard, token)
-        elif _is(target, "redis.asyncio.client", "Pipeline"):
+        elif is_instance(target, "redis.asyncio.client", "Pipeline"):
             for command in _redis_commands(target, token):
                 await target.immediate_execute_command(*command)
-        elif _is(target, "asyncpg", "Connection", "PoolConnectionProxy"):
+        elif is_instance(target, "asyncpg", "Connection", "PoolConnectionProxy"):
             if await target.execute(scripts.POSTGRES_INSTALLED) == "SELECT 0":
                 await target.execute(scripts.POSTGRES)
             await target.execute(_postgres_call(token))
-        elif _is(target, "psycopg", "AsyncConnection"):
+        elif is_instance(target, "psycopg", "AsyncConnection"):
             if not await (await target.execute(scripts.POSTGRES_INSTALLED)).fetchall():
                 await target.execute(scripts.POSTGRES)
             await (await target.execute(_postgres_call(token))).fetchall()
@@ -85,10 +85,16 @@ async def guard_async(connection: object, token: ScopeToken) -> None:
             raise _unsupported(target, "guard_async", "guard() for a blocking driver")
 
 
+def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
+    """Whether the next write would commit by itself."""
+    automatic = connection.isolation_level is None or getattr(connection, "autocommit", None) is True
+    return automatic and not connection.in_transaction
+
+
 def _sqlite(connection: sqlite3.Connection, token: ScopeToken) -> None:
+    if sqlite_autocommits(connection):
+        raise _autocommit()
     if not connection.in_transaction:
-        if connection.isolation_level is None or getattr(connection, "autocommit", None) is True:
-            raise _autocommit()
         connection.execute("BEGIN IMMEDIATE")
     row = (token.scope, token.cluster, token.incarnation, token.index)
     with closing(connection.cursor()) as cursor:
@@ -138,7 +144,7 @@ def _translating(token: ScopeToken) -> Iterator[None]:
         raise
 
 
-def _is(value: object, module: str, *names: str) -> bool:
+def is_instance(value: object, module: str, *names: str) -> bool:
     return any(each.__module__.startswith(module) and each.__name__ in names for each in value.__class__.__mro__)
 
 

@@ -43,7 +43,7 @@ class Intake:
             return None
         outcome = Outcome([], [])
         blocked: set[tuple[str, str]] = set()
-        by_id: dict[str, bytes] = {}
+        by_id: dict[str, Command] = {}
         requests = []
         for number, (row, submission) in enumerate(batch):
             if blocked and (row.resource, row.lane) in blocked:
@@ -53,7 +53,8 @@ class Intake:
             # Refusals are predicted: once the log refuses a command, the rest of its lane has been committed.
             error = submission if isinstance(submission, FencepostError) else None
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
-                if by_id.setdefault(row.operation_id, submission.data) == submission.data:
+                # Times and metadata are not part of a command's identity.
+                if by_id.setdefault(row.operation_id, submission.command)[:5] == submission.command[:5]:
                     requests.append(SubmitRequest(number, Wait.COMMITTED, submission.data))
                 else:
                     error = OperationIdReused(f"operation id {row.operation_id!r} belongs to an earlier row")

@@ -15,6 +15,7 @@ import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import starmap
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError
@@ -22,11 +23,13 @@ from ...resources.common.errors import unavailable
 from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
 from .postgres_connection import SourceConnection
-from .postgres_schema import IDLE_LOCK, SCHEMA, check_tables, create_tables
+from .postgres_schema import IDLE_LOCK, MIGRATION, SCHEMA, check_tables, create_tables
 from .table import (
+    ADDED_COLUMNS,
     BATCH_BYTES,
     BATCH_ROWS,
     CLAIM,
+    METADATA_CHARACTERS_MAX,
     READ_OWNER,
     TEXT_BYTES_MAX,
     UNDEFINED,
@@ -38,7 +41,7 @@ from .table import (
     read_refused,
 )
 
-__all__ = ["SCHEMA", "PostgresTable"]
+__all__ = ["MIGRATION", "SCHEMA", "PostgresTable"]
 
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
@@ -63,6 +66,10 @@ _FILES = """coalesce(pg_relation_filenode('fencepost_outbox')::bigint,
 _DOUBTS = """to_regclass('fencepost_outbox') <> 'fencepost_outbox'::regclass,
     current_setting('transaction_read_only') = 'on' OR row_security_active('fencepost_outbox')"""
 """For :meth:`PostgresTable._verify`. The cast is resolved when a statement is prepared, the function at every use."""
+_IS_MIGRATED = f"""(SELECT count(*) = {len(ADDED_COLUMNS)} FROM pg_attribute
+    WHERE attrelid = 'fencepost_outbox'::regclass AND attname IN {ADDED_COLUMNS})"""
+_ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM deadline) AS deadline,
+    left(metadata::text, {METADATA_CHARACTERS_MAX + 1}) AS metadata,"""
 
 # One statement, because all of it must come from one snapshot. The fingerprint changes when a lane is repaired, the
 # table or one of its partitions is replaced, or the server restarts.
@@ -81,16 +88,16 @@ WITH state AS MATERIALIZED (
             SELECT x FROM pg_snapshot_xip(state.before) x WHERE pg_visible_in_snapshot(x, state.now))))
     ) ELSE {_FIRST} END FROM state
 ), batch AS (
-    SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,
+    SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,{{added}}
         sum(octet_length(payload::text)) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) AS total
     FROM fencepost_outbox o WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}
 )
 SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE start) < {_LAST},
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
-    {_DOUBTS},
+    {_IS_MIGRATED}, {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
     array_agg((id, version, {{operation_id}}, {{resource}}, {{effect}}, {{lane}},
-        CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END))
+        CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END{{added_texts}}))
 FROM batch WHERE total - octet_length(payload) < {BATCH_BYTES}"""
 
 _LOCK_UNCHANGED = f"""ARRAY(
@@ -111,8 +118,10 @@ _SURVEY = f"""SELECT count(*), greatest(extract(epoch FROM clock_timestamp() - m
 
 
 @cache
-def _read(text: str) -> str:
-    return _READ.format_map({name: text.format(name) for name in Row._fields})
+def _read(text: str, migrated: bool) -> str:
+    texts = {name: text.format(name) for name in Row._fields}
+    added_texts = "".join(f", {texts[name]}" for name in ADDED_COLUMNS if migrated)
+    return _READ.format(**texts, added=_ADDED if migrated else "", added_texts=added_texts)
 
 
 def _json(names: Collection[str]) -> str:
@@ -134,6 +143,7 @@ class PostgresTable:
         """The session that holds the idle lock."""
         self._quiet_reads = _IDLE_AFTER_READS
         """Consecutive reads that saw no new row, ready or not."""
+        self._migrated = False
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
 
@@ -146,6 +156,7 @@ class PostgresTable:
         while True:
             async with self._connection.transaction() as session:
                 await check_tables(session, self._name, self._connection.place)
+                self._migrated = await session.fetchval(f"SELECT {_IS_MIGRATED}")
                 await session.execute(CLAIM, *owner)
                 owner.check(await session.fetchrow(READ_OWNER))
                 if not await session.fetch(_RETRY_UNDEFINED, _json(effects)):
@@ -153,16 +164,19 @@ class PostgresTable:
 
     async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
         self._notified.clear()
-        read = _read(await self._connection.text_format())
-        [(self._snapshot, self._fingerprint, written, owner, *doubts, more, found)] = await self._connection.fetch(
-            read, _json(paused), self._snapshot, self._fingerprint, self._next_id
-        )
+        read = _read(await self._connection.text_format(), self._migrated)
+        [result] = await self._connection.fetch(read, _json(paused), self._snapshot, self._fingerprint, self._next_id)
+        self._snapshot, self._fingerprint, written, owner, migrated, *doubts, more, found = result
+        if migrated != self._migrated:  # Rows that were read without their times would be executed too early.
+            self._migrated = migrated
+            self.rewind()
+            return await self.read(paused)
         await self._verify(*doubts)
         if written and not self._quiet_reads and self._idle is not None:
             self._idle = None
             await self._connection.fetch("SELECT pg_advisory_unlock_all()")
         self._owner.check(owner)
-        rows = sorted(map(Row._make, await self._connection.decode(found or ())))
+        rows = sorted(starmap(Row, await self._connection.decode(found or ())))
         self._quiet_reads = 0 if written else self._quiet_reads + 1
         self._next_id = rows[-1].id + 1 if more else _LAST
         return rows, more

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.postgres.connection import Session
-from .table import OWNER_COLUMNS, Location, not_initialised
+from .table import OWNER_COLUMNS, POSTGRES_ADDED, Location, needs_migration, not_initialised
 
 IDLE_LOCK = "1718644591, 'fencepost_outbox'::regclass::oid::integer"
 
@@ -19,7 +19,10 @@ CREATE TABLE IF NOT EXISTS fencepost_outbox (
     payload text NOT NULL DEFAULT '{{}}' CHECK (payload::json IS NOT NULL),
     error text,
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
-    transaction_id xid8 NOT NULL DEFAULT pg_current_xact_id()
+    transaction_id xid8 NOT NULL DEFAULT pg_current_xact_id(),
+    not_before timestamptz,
+    deadline timestamptz,
+    metadata text
 ) WITH (vacuum_truncate = false);
 CREATE INDEX IF NOT EXISTS fencepost_outbox_transaction ON fencepost_outbox (transaction_id);
 CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (left(lane, 512))
@@ -33,6 +36,12 @@ DROP TRIGGER IF EXISTS fencepost_notify ON fencepost_outbox;
 CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEMENT
     WHEN (NOT pg_try_advisory_xact_lock_shared({IDLE_LOCK}))
     EXECUTE FUNCTION fencepost_outbox_notify();
+"""
+MIGRATION = """\
+ALTER TABLE fencepost_outbox
+    ADD COLUMN not_before timestamptz,
+    ADD COLUMN deadline timestamptz,
+    ADD COLUMN metadata text;
 """
 
 _HAS_TABLES = "SELECT to_regclass('fencepost_outbox') IS NOT NULL AND to_regclass('fencepost_source') IS NOT NULL"
@@ -69,8 +78,10 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
     if target != found or not await session.fetchval(_HAS_TABLES):
         await session.execute("SELECT set_config('search_path', $1, true)", target)
         await session.execute(SCHEMA)  # Only if necessary: even IF NOT EXISTS would lock out the application.
+    if migrate := needs_migration(source, await session.fetch(POSTGRES_ADDED)):
+        await session.execute(MIGRATION)
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
-    return Location(f"{target}.fencepost_outbox", skipped)
+    return Location(f"{target}.fencepost_outbox", skipped, migrate)
 
 
 async def check_tables(session: Session, source: str, place: str) -> None:

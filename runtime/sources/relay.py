@@ -7,18 +7,17 @@ interrupted, repeated, or executed by two relays.
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Callable, Collection, Coroutine, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ...raft import values
 from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
 from ...raft.logs import get_logger
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
+from ...raft.outbox.codec import encode
 from .intake import Intake, Submission
+from .rows import command_of
 from .settings import as_source
 from .table import Owner, Row, Survey, Table, scope
 from .window import Window
@@ -29,7 +28,6 @@ _LOG = get_logger("fencepost.sources")
 RETRY_S = 0.5
 SURVEY_S = 1.0
 UNDELETED_MAX = 100_000
-_UNDECODED = re.compile(r"[\udc80-\udcff]")
 _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 
@@ -134,16 +132,10 @@ class Relay:
         return len(rows), more
 
     def _decode(self, row: Row) -> Submission | FencepostError:
-        if row.payload is None:
-            return CommandInvalid(f"the payload is too large; the limit is {PAYLOAD_BYTES_MAX} bytes")
         try:
-            payload = values.encode(values.parse(row.payload, unique_keys=True))
-            command = Command(row.operation_id, row.resource, row.effect, row.lane, payload)
-            check_command(command)
-        except (values.InvalidValue, CommandInvalid) as error:
-            if any(isinstance(cell, str) and _UNDECODED.search(cell) for cell in row):
-                return CommandInvalid("its text cannot be converted to UTF-8; check the encoding that the writer uses")
-            return error if isinstance(error, CommandInvalid) else CommandInvalid(f"invalid payload: {error}")
+            command = command_of(row)
+        except CommandInvalid as error:
+            return error
         if scope(row.resource, row.effect) not in self._effects:
             return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
         return Submission(command, encode(command))

@@ -44,6 +44,10 @@ class SourceSettings(ABC):
     def schema(self) -> str:
         return str(import_module(f".{self.kind}", __package__).SCHEMA)
 
+    def migration(self) -> str:
+        """The SQL for a table that a version before 0.3.0 created."""
+        return str(import_module(f".{self.kind}", __package__).MIGRATION)
+
 
 @dataclass(frozen=True, kw_only=True)
 class PostgresSource(TlsFiles, SourceSettings):

@@ -20,11 +20,14 @@ from ...raft.core.errors import ConfigurationError, ResourceUnavailable
 from ...raft.logs import get_logger
 from ...resources.sqlite.connection import SqliteConnection, has_wal_reset_bug, primary_code
 from .table import (
+    ADDED_COLUMNS,
     BATCH_BYTES,
     BATCH_ROWS,
     CLAIM,
+    METADATA_CHARACTERS_MAX,
     OWNER_COLUMNS,
     READ_OWNER,
+    SQLITE_ADDED,
     TEXT_BYTES_MAX,
     UNDEFINED,
     Location,
@@ -32,6 +35,7 @@ from .table import (
     Row,
     Survey,
     decode_text,
+    needs_migration,
     not_initialised,
     poll_delay_s,
     read_refused,
@@ -52,7 +56,10 @@ CREATE TABLE IF NOT EXISTS fencepost_outbox (
     lane TEXT NOT NULL DEFAULT '' CHECK (typeof(lane) = 'text'),
     payload TEXT NOT NULL DEFAULT '{{}}',
     error TEXT,
-    created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP
+    created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
+    not_before TEXT,
+    deadline TEXT,
+    metadata TEXT
 );
 CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (resource, lane) WHERE error IS NOT NULL;
 CREATE TABLE IF NOT EXISTS fencepost_source (
@@ -64,15 +71,19 @@ CREATE TRIGGER IF NOT EXISTS fencepost_outbox_updated AFTER UPDATE ON fencepost_
 CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_outbox
     WHEN OLD.error IS NOT NULL {_COUNT_EDIT}
 """
+MIGRATION = "".join(f"ALTER TABLE fencepost_outbox ADD COLUMN {name} TEXT;\n" for name in ADDED_COLUMNS)
 
 _READY = """error IS NULL AND resource NOT IN (SELECT value FROM json_each(:paused))
     AND resource || char(10) || lane NOT IN (SELECT value FROM json_each(:paused))
     AND (lane = '' OR NOT EXISTS (SELECT 1 FROM fencepost_outbox r INDEXED BY fencepost_outbox_refused
         WHERE r.error IS NOT NULL AND r.resource = o.resource AND r.lane = o.lane AND r.id < o.id))"""
 _SELECT = f"""SELECT id, operation_id, resource, effect, lane,
-    CASE WHEN length(CAST(payload AS BLOB)) <= {TEXT_BYTES_MAX} THEN payload END FROM fencepost_outbox o"""
-_READ = f"{_SELECT} WHERE id > :after AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}"
-# Restoring a backup into the open file changes schema_version.
+    CASE WHEN length(CAST(payload AS BLOB)) <= {TEXT_BYTES_MAX} THEN payload END"""
+_SELECT_ADDED = _SELECT + "".join(
+    f", substr(CAST({name} AS TEXT), 1, {METADATA_CHARACTERS_MAX + 1})" for name in ADDED_COLUMNS
+)
+_READ = f"FROM fencepost_outbox o WHERE id > :after AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}"
+# Restoring a backup into the open file changes schema_version, and so does a migration.
 _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
@@ -98,6 +109,7 @@ class SqliteTable:
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
         self.poll_s = poll_s
         self._fingerprint: Any = None
+        self._select = _SELECT
         self._after = 0
         self._version_checked = False
 
@@ -112,15 +124,18 @@ class SqliteTable:
         return await asyncio.wrap_future(self._thread.submit(run))
 
     async def create(self, schema: str = "") -> Location:
-        def work(database: sqlite3.Connection) -> None:
+        def work(database: sqlite3.Connection) -> bool:
             for statement in SCHEMA.split(";\n"):
                 database.execute(statement)
+            if migrate := needs_migration(self._name, database.execute(SQLITE_ADDED).fetchall()):
+                for statement in MIGRATION.splitlines():
+                    database.execute(statement)
+            return migrate
 
         if schema:
             raise ConfigurationError(f"source {self._name!r}: SQLite has no schemas", next_step="omit --schema")
         self._connection = self._connect(busy_timeout_ms=_CREATE_TIMEOUT_MS)
-        await self._transact(work, write=True, create=True)
-        return Location("fencepost_outbox")
+        return Location("fencepost_outbox", migrated=await self._transact(work, write=True, create=True))
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         def work(database: sqlite3.Connection) -> None:
@@ -147,11 +162,14 @@ class SqliteTable:
             self._owner.check(database.execute(READ_OWNER).fetchone())
             if (fingerprint := database.execute(_FINGERPRINT).fetchone()) != self._fingerprint:
                 self._fingerprint, self._after = fingerprint, -(2**63)
+                migrated = len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS)
+                self._select = _SELECT_ADDED if migrated else _SELECT
             rows, size = [], 0
-            with closing(database.execute(_READ, {"paused": json.dumps(list(paused)), "after": self._after})) as cursor:
+            parameters = {"paused": json.dumps(list(paused)), "after": self._after}
+            with closing(database.execute(f"{self._select} {_READ}", parameters)) as cursor:
                 for found in cursor:
                     rows.append(Row(found[0], hash(found), *found[1:]))
-                    size += len(found[-1] or "")
+                    size += len(found[5] or "")
                     if size >= BATCH_BYTES or len(rows) == BATCH_ROWS:
                         self._after = found[0]
                         return rows, True
@@ -168,7 +186,7 @@ class SqliteTable:
             self._owner.check(database.execute(READ_OWNER).fetchone())
             versions = {row.id: row.version for row in (*done, *(row for row, _ in refused))}
             listed = "WHERE id IN (SELECT value FROM json_each(?))"
-            now = database.execute(f"{_SELECT} {listed}", (json.dumps(list(versions)),))
+            now = database.execute(f"{self._select} FROM fencepost_outbox {listed}", (json.dumps(list(versions)),))
             unchanged = {found[0] for found in now if hash(found) == versions[found[0]]}
             deleted = [row.id for row in done if row.id in unchanged]
             database.execute(f"DELETE FROM fencepost_outbox {listed}", (json.dumps(deleted),))

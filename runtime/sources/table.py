@@ -6,6 +6,7 @@ from collections.abc import Collection, Hashable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from ...raft.core.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
+from ...raft.metadata import BYTES_MAX
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX
 
 BATCH_ROWS = 1000
@@ -13,7 +14,16 @@ BATCH_BYTES = 4 << 20
 """A batch ends with the row that reaches this size."""
 TEXT_BYTES_MAX = 8 * PAYLOAD_BYTES_MAX
 """Longer payloads are not read. Whitespace and escapes make the text longer than the canonical payload."""
+METADATA_CHARACTERS_MAX = 8 * BYTES_MAX
+"""One character more is read, to tell that the text is too long."""
 REFUSED_SHOWN = 10
+
+ADDED_COLUMNS = ("not_before", "deadline", "metadata")
+"""Added in 0.3.0. They are read only if a table has all three, because a single one may be the application's own."""
+SQLITE_ADDED = f"SELECT name FROM pragma_table_info('fencepost_outbox') WHERE lower(name) IN {ADDED_COLUMNS}"
+POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
+    WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
+"""These two queries list those of the added columns that the table has."""
 
 UNDEFINED = f"error LIKE '{NotFound.code}:%'"
 OWNER_COLUMNS = """\
@@ -56,6 +66,9 @@ class Row(NamedTuple):
     lane: str
     payload: str | bytes | None
     """None if it is longer than ``TEXT_BYTES_MAX``."""
+    not_before: str | None = None
+    deadline: str | None = None
+    metadata: str | None = None
 
 
 class Location(NamedTuple):
@@ -63,6 +76,8 @@ class Location(NamedTuple):
     """The table's name, with its schema if it has one."""
     skipped_schema: str = ""
     """The first schema of the search path, if the table was found in a later one."""
+    migrated: bool = False
+    """Whether the table existed, and has now been given the added columns."""
 
 
 class Survey(NamedTuple):
@@ -90,6 +105,16 @@ def read_refused(text: str) -> str:
         WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"""
 
 
+def needs_migration(name: str, added: Sequence[Sequence[Any]]) -> bool:
+    """``added`` has a row for each added column that exists. Raises :class:`ConfigurationError` if only some do."""
+    if 0 < len(added) < len(ADDED_COLUMNS):
+        raise ConfigurationError(
+            f"source {name!r}: fencepost_outbox has its own column {added[0][0]}, which a migration would put to use",
+            next_step=f"rename it and repeat this, or add the rest of {', '.join(ADDED_COLUMNS)} yourself",
+        )
+    return not added
+
+
 def not_initialised(name: str, why: object) -> ConfigurationError:
     return ConfigurationError(f"source {name!r}: {why}", next_step=f"fencepost source init {name} --config FILE")
 
@@ -104,7 +129,7 @@ class Table(Protocol):
     poll_s: float
 
     async def create(self, schema: str = "") -> Location:
-        """Create the tables unless they exist: in ``schema`` if it is given, otherwise wherever the source looks."""
+        """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         """Raise the fence, and clear the errors of rows that were refused for lack of one of ``effects``."""

@@ -97,6 +97,7 @@ if TYPE_CHECKING:
     from .runtime.embedding.outbox import Outbox
     from .runtime.embedding.settings import NodeSettings
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
+    from .runtime.sources.enqueue import enqueue, enqueue_async
     from .runtime.tls import TlsSettings
     from .runtime.worker.app import Worker
     from .transport.client.api import Client
@@ -211,6 +212,8 @@ __all__ = [
     "WrongCluster",
     "WrongState",
     "__version__",
+    "enqueue",
+    "enqueue_async",
 ]
 
 _HOMES = {
@@ -278,6 +281,8 @@ _HOMES = {
     "Unauthenticated": "raft.principal",
     "UpgradeRefused": "raft.core.level",
     "Wait": "raft.ports",
+    "enqueue": "runtime.sources.enqueue",
+    "enqueue_async": "runtime.sources.enqueue",
 }
 """Where a public name lives, if not in ``raft.core.errors``."""
 

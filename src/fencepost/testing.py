@@ -2,7 +2,8 @@
 
 :func:`effect_contract` checks a handler's declared guarantee under faults; pytest has a fixture and a marker of that
 name too. :class:`Cluster` runs several nodes in the test's process, on real ports or under :func:`simulate`.
-:func:`check_state_machine` tests a state machine's determinism and snapshots.
+:func:`check_state_machine` tests a state machine's determinism and snapshots. :func:`effect_context` and
+:func:`enqueued` are for unit tests of handlers, and of code that enqueues commands.
 """
 
 from __future__ import annotations
@@ -11,8 +12,10 @@ from .jepsen.contracts.report import CellReport, ContractViolated, Report, Verdi
 from .jepsen.contracts.run import effect_contract
 from .jepsen.contracts.world import ClaimedEffect, NotShown, World
 from .jepsen.embedded.cluster import Cluster
+from .jepsen.embedded.contexts import effect_context
 from .jepsen.embedded.machine_check import StateMachineFaulty, check_state_machine
 from .jepsen.embedded.simulator import simulate
+from .runtime.sources.enqueue import enqueued, enqueued_async
 
 __all__ = [
     "CellReport",
@@ -25,6 +28,9 @@ __all__ = [
     "Verdict",
     "World",
     "check_state_machine",
+    "effect_context",
     "effect_contract",
+    "enqueued",
+    "enqueued_async",
     "simulate",
 ]

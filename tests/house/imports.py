@@ -50,13 +50,15 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 ROOMS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
     *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
-    "raft.times",
+    *("raft.times", "raft.metadata", "raft.tracing"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.core": frozenset(),
     "raft.ports": frozenset({"raft.core"}),
     "raft.times": frozenset({"raft.core"}),
+    "raft.metadata": frozenset({"raft.core"}),
+    "raft.tracing": frozenset(),
     "raft.handlers": frozenset({"raft.core"}),
     "raft.principal": frozenset({"raft.core"}),
     "raft.measures": frozenset(),
@@ -132,9 +134,13 @@ def _complaint_inside(found: Import, room: str) -> str | None:
     if target == room == "resources":
         ours, theirs = (_folder(name) for name in (found.importer, found.imported))
         return None if theirs in (ours, "common", "") else f"only the registry may load the kind {theirs}"
-    if target == room or (target == "raft.values" and room != "raft.core"):
+    if target == room or (target in ("raft.values", "raft.metadata") and room != "raft.core"):
         return None
-    if target in ("raft.fsync", "raft.logs", "raft.times") and room not in ("raft.core", "raft.outbox", "raft.values"):
+    if target in ("raft.fsync", "raft.logs", "raft.times", "raft.tracing") and room not in (
+        "raft.core",
+        "raft.outbox",
+        "raft.values",
+    ):
         return None
     if found.importer == "transport.client.backup" and found.imported.startswith("storage.backup_"):
         return None

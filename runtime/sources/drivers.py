@@ -1,0 +1,114 @@
+"""Executes statements on the application's own connection, whichever driver it has.
+
+The work is written once, as a generator that yields statements and receives their rows. A blocking and an async runner
+drive it. As for guards, drivers are recognised by name, so none has to be installed.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import closing
+from typing import Any, NamedTuple, TypeVar
+
+from ..guards.drivers import is_instance, sqlite_autocommits
+
+T = TypeVar("T")
+
+
+class Database(NamedTuple):
+    sqlite: bool
+    """Otherwise it is PostgreSQL."""
+    autocommit: bool
+    """Whether a statement would commit by itself."""
+
+
+Steps = Generator[tuple[str, Sequence[Any]], list[tuple[Any, ...]], T]
+"""Yields SQL with a ``?`` for each parameter, and the parameters."""
+Work = Callable[[Database], Steps[T]]
+
+
+def run(connection: Any, work: Work[T]) -> T:
+    database, execute = _open(connection)
+    steps = work(database)
+    try:
+        statement = next(steps)
+        while True:
+            statement = steps.send(_tuples(execute(*statement)))
+    except StopIteration as stop:
+        return stop.value  # type: ignore[no-any-return]
+
+
+async def run_async(connection: Any, work: Work[T]) -> T:
+    if is_instance(connection, "sqlalchemy", "async_scoped_session"):
+        connection = connection()
+    if is_instance(connection, "sqlalchemy", "AsyncSession", "AsyncConnection"):
+        return await connection.run_sync(run, work)  # type: ignore[no-any-return]
+    asyncpg = is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy")
+    if not asyncpg and not is_instance(connection, "psycopg", "AsyncConnection"):
+        raise _unsupported(connection, "the form without _async for a blocking driver")
+    steps = work(Database(False, not connection.is_in_transaction() if asyncpg else _autocommits(connection)))
+    try:
+        sql, parameters = next(steps)
+        while True:
+            if asyncpg:
+                rows = await connection.fetch(_in_style(sql, "numeric_dollar"), *parameters)
+            else:
+                cursor = await connection.execute(_in_style(sql, "format"), parameters)
+                rows = await cursor.fetchall() if cursor.description else []
+            sql, parameters = steps.send(_tuples(rows))
+    except StopIteration as stop:
+        return stop.value  # type: ignore[no-any-return]
+
+
+def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequence[Any]]]:
+    if is_instance(target, "sqlalchemy", "Session", "scoped_session"):
+        target = target.connection()
+
+    def on_sqlalchemy(sql: str, parameters: Sequence[Any]) -> Any:
+        result = target.exec_driver_sql(_in_style(sql, target.dialect.paramstyle), tuple(parameters))
+        return result.all() if result.returns_rows else []
+
+    def on_cursor(sql: str, parameters: Sequence[Any]) -> Any:
+        with closing(target.cursor()) as cursor:
+            if plain_sqlite := isinstance(target, sqlite3.Connection):
+                cursor.row_factory = None
+            cursor.execute(sql if plain_sqlite else _in_style(sql, "format"), parameters)
+            return cursor.fetchall() if cursor.description else []
+
+    if is_instance(target, "sqlalchemy", "Connection") and (
+        target.dialect.name == "postgresql" or target.dialect.driver == "pysqlite"
+    ):
+        driver, execute = target.connection.dbapi_connection, on_sqlalchemy
+    elif getattr(target, "vendor", "") in ("sqlite", "postgresql"):  # Django
+        target.ensure_connection()
+        driver, execute = target.connection, on_cursor
+    elif isinstance(target, sqlite3.Connection) or is_instance(target, "psycopg", "Connection", "connection"):
+        driver, execute = target, on_cursor
+    else:
+        raise _unsupported(target, "the _async form for an asyncio driver")
+    sqlite = isinstance(driver, sqlite3.Connection)
+    return Database(sqlite, sqlite_autocommits(driver) if sqlite else _autocommits(driver)), execute
+
+
+def _autocommits(driver: Any) -> bool:
+    """A PostgreSQL connection in autocommit mode may still be in an explicit transaction."""
+    return bool(driver.autocommit) and not getattr(getattr(driver, "info", None), "transaction_status", 0)
+
+
+def _in_style(sql: str, paramstyle: str) -> str:
+    if paramstyle == "numeric_dollar":
+        first, *rest = sql.split("?")
+        return first + "".join(f"${number}{part}" for number, part in enumerate(rest, 1))
+    return sql if paramstyle == "qmark" else sql.replace("?", "%s")
+
+
+def _tuples(rows: Sequence[Any]) -> list[tuple[Any, ...]]:
+    """The application may have set a row factory that makes dicts, or a text factory that makes bytes."""
+    cells = (row.values() if isinstance(row, Mapping) else row for row in rows)
+    return [tuple(each.decode() if isinstance(each, bytes) else each for each in row) for row in cells]
+
+
+def _unsupported(value: object, other: str) -> TypeError:
+    kind = f"{type(value).__module__}.{type(value).__name__}"
+    return TypeError(f"cannot use this {kind}: pass the transaction's SQLite or PostgreSQL connection, and use {other}")

@@ -1,0 +1,148 @@
+"""The application's side of a source: writes rows to the outbox table, and lists them for tests (docs/sources.md)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from uuid import UUID
+
+from ...raft import values
+from ...raft.core.errors import CommandInvalid, ConfigurationError
+from ...raft.metadata import plain_metadata
+from ...raft.outbox import codec
+from ...raft.tracing import current_trace
+from ...transport.client.command import Command, converted
+from ..operation_ids import new_operation_id
+from .drivers import Database, Steps, run, run_async
+from .rows import command_of
+from .table import ADDED_COLUMNS, POSTGRES_ADDED, SQLITE_ADDED, Row
+
+_COLUMNS = ("operation_id", "resource", "effect", "lane", "payload")
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+
+def enqueue(
+    connection: object,
+    resource: str,
+    effect: str,
+    payload: object = b"{}",
+    *,
+    id: str | UUID | None = None,
+    lane: str | None = None,
+    not_before: datetime | timedelta | None = None,
+    deadline: datetime | timedelta | None = None,
+    metadata: Mapping[str, str] | None = None,
+) -> str:
+    """Insert a command into the outbox table, in the current transaction. Returns its id, by default a new UUIDv7.
+
+    ``connection`` is one of sqlite3, psycopg, psycopg2, Django or SQLAlchemy, or a SQLAlchemy session. The other
+    arguments are those of :class:`Command`, but the payload must be JSON.
+
+    Raises :class:`CommandInvalid` before it uses the connection. Raises :class:`ConfigurationError` in autocommit, or
+    if the table lacks a column that the command needs.
+    """
+    command = _command(resource, effect, payload, id, lane, not_before, deadline, metadata)
+    return run(connection, partial(_insert, command))
+
+
+async def enqueue_async(
+    connection: object,
+    resource: str,
+    effect: str,
+    payload: object = b"{}",
+    *,
+    id: str | UUID | None = None,
+    lane: str | None = None,
+    not_before: datetime | timedelta | None = None,
+    deadline: datetime | timedelta | None = None,
+    metadata: Mapping[str, str] | None = None,
+) -> str:
+    """:func:`enqueue` for asyncpg, and for the asyncio classes of psycopg and SQLAlchemy (on PostgreSQL)."""
+    command = _command(resource, effect, payload, id, lane, not_before, deadline, metadata)
+    return await run_async(connection, partial(_insert, command))
+
+
+def enqueued(connection: object) -> list[Command]:
+    """The commands in the outbox table that this connection sees, oldest first, as a node would read them.
+
+    Takes the same connections as ``enqueue``. Raises :class:`CommandInvalid` for an invalid row.
+    """
+    return run(connection, _list)
+
+
+async def enqueued_async(connection: object) -> list[Command]:
+    """:func:`enqueued` for the connections that ``enqueue_async`` takes."""
+    return await run_async(connection, _list)
+
+
+def _command(
+    resource: str,
+    effect: str,
+    payload: object,
+    operation_id: str | UUID | None,
+    lane: str | None,
+    not_before: datetime | timedelta | None,
+    deadline: datetime | timedelta | None,
+    metadata: Mapping[str, str] | None,
+) -> codec.Command:
+    """Checked here, because a row that the relay refuses would block its lane after the transaction has committed."""
+    for what, name in (("resource", resource), ("effect", effect), ("lane", "" if lane is None else lane)):
+        if not isinstance(name, str):
+            raise CommandInvalid(f"the {what} is {type(name).__name__}, not a string")
+    fields = new_operation_id() if operation_id is None else operation_id, resource, effect, lane or ""
+    command = converted(Command(*fields, payload, not_before=not_before, deadline=deadline, metadata=metadata))
+    if isinstance(payload, bytes | bytearray | memoryview):
+        try:
+            command = command._replace(payload=values.encode(values.parse(command.payload, unique_keys=True)))
+        except values.InvalidValue as error:
+            raise CommandInvalid(f"invalid payload: {error}") from error
+    codec.check_command(command)
+    return command
+
+
+def _insert(command: codec.Command, database: Database) -> Steps[str]:
+    if database.autocommit:
+        raise ConfigurationError(
+            "enqueue needs an explicit transaction: in autocommit, the command would commit without your data",
+            next_step="begin a transaction, then enqueue and write on the same connection",
+        )
+    row: dict[str, object] = dict(
+        zip(_COLUMNS, (*map(str.__str__, command[:4]), command.payload.decode()), strict=True)
+    )
+    needed = bool(command.not_before_ns or command.deadline_ns or command.metadata)
+    metadata = codec.with_trace(command, current_trace()).metadata
+    if needed or metadata:
+        if (yield from _is_migrated(database)):
+            times = _moment(command.not_before_ns, database), _moment(command.deadline_ns, database)
+            text = json.dumps(plain_metadata(metadata)) if metadata else None
+            row.update(zip(ADDED_COLUMNS, (*times, text), strict=True))
+        elif needed:
+            raise ConfigurationError(
+                "there is no table fencepost_outbox with the columns not_before, deadline and metadata",
+                next_step="fencepost source init NAME --config FILE",
+            )
+    yield f"INSERT INTO fencepost_outbox ({', '.join(row)}) VALUES ({', '.join('?' * len(row))})", [*row.values()]
+    return command.operation_id
+
+
+def _is_migrated(database: Database) -> Steps[bool]:
+    found = yield SQLITE_ADDED if database.sqlite else POSTGRES_ADDED, ()
+    return len(found) == len(ADDED_COLUMNS)
+
+
+def _moment(time_ns: int, database: Database) -> datetime | str | None:
+    moment = _EPOCH + timedelta(microseconds=time_ns // 1000)
+    return None if not time_ns else moment.isoformat(" ") if database.sqlite else moment
+
+
+def _list(database: Database) -> Steps[list[Command]]:
+    columns = list(_COLUMNS)
+    if (yield from _is_migrated(database)):
+        times = (name if database.sqlite else f"extract(epoch FROM {name})" for name in ADDED_COLUMNS[:2])
+        columns += [*times, "metadata"]
+    selected = ", ".join(f"CAST({column} AS text) AS c{number}" for number, column in enumerate(columns))
+    rows = yield f"SELECT {selected} FROM fencepost_outbox ORDER BY id", ()
+    commands = [command_of(Row(0, 0, *row)) for row in rows]
+    return [Command(*each, metadata=each.metadata or None) for each in commands]

@@ -1,0 +1,70 @@
+"""Converts a row of the outbox table to a command."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from decimal import Decimal
+
+from ...raft import values
+from ...raft.core.errors import CommandInvalid
+from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, with_metadata
+from ...raft.times import moment_ns
+from .table import METADATA_CHARACTERS_MAX, Row
+
+_UNDECODED = re.compile(r"[\udc80-\udcff]")
+_UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
+"""Without a fraction, eight digits are a date."""
+
+
+def command_of(row: Row) -> Command:
+    """Raises :class:`CommandInvalid`."""
+    if row.payload is None:
+        raise CommandInvalid(f"the payload is too large; the limit is {PAYLOAD_BYTES_MAX} bytes")
+    try:
+        payload = values.encode(values.parse(row.payload, unique_keys=True))
+        command = Command(row.operation_id, row.resource, row.effect, row.lane, payload)
+        if row.not_before or row.deadline or row.metadata:
+            times = _time_ns("not_before", row.not_before), _time_ns("deadline", row.deadline)
+            command = with_metadata(Command(*command[:5], *times), _metadata(row.metadata))
+        check_command(command)
+    except (values.InvalidValue, CommandInvalid) as error:
+        if any(isinstance(cell, str) and _UNDECODED.search(cell) for cell in row):
+            why = "its text cannot be converted to UTF-8; check the encoding that the writer uses"
+            raise CommandInvalid(why) from None
+        if isinstance(error, CommandInvalid):
+            raise
+        raise CommandInvalid(f"invalid payload: {error}") from None
+    return command
+
+
+def _time_ns(column: str, text: str | None) -> int:
+    """Reads Unix seconds or ISO 8601. A time without a zone is in UTC, as SQLite's own functions return it."""
+    if not (text := (text or "").strip()):
+        return 0
+    if _UNIX_SECONDS.fullmatch(text):
+        time_ns = max(int(Decimal(text) * 10**9), 1)
+    else:
+        try:
+            moment = datetime.fromisoformat(text.upper())
+        except ValueError:
+            raise CommandInvalid(f"{column} {text!r:.60} is not a time such as 2026-01-31T12:00:00Z") from None
+        time_ns = moment_ns(moment if moment.tzinfo else moment.replace(tzinfo=UTC), 0)
+    if time_ns >= TIME_NS_MAX:
+        raise CommandInvalid(f"{column} {text!r:.60} is too far in the future")
+    return time_ns
+
+
+def _metadata(text: str | None) -> dict[str, str] | None:
+    """Null values are left out, because SQL's JSON functions produce one for each NULL argument."""
+    if not text or text.isspace():
+        return None
+    if len(text) > METADATA_CHARACTERS_MAX:
+        raise CommandInvalid(f"the metadata is longer than {METADATA_CHARACTERS_MAX} characters")
+    try:
+        found = values.parse(text, unique_keys=True)
+    except values.InvalidValue as error:
+        raise CommandInvalid(f"invalid metadata: {error}") from None
+    if found is not None and not isinstance(found, dict):
+        raise CommandInvalid("the metadata is not a JSON object")
+    return {key: value for key, value in (found or {}).items() if value is not None} or None
