@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from fencepost import OnEnd
 from fencepost.cli.commands.log import _tail_directory
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import Election, StageSeconds, encode
+from fencepost.raft.outbox.codec import Definitions, Election, Enqueue, StageSeconds, encode
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.snapshots import FileSnapshotStore
@@ -147,6 +148,8 @@ def test_an_entry_that_is_not_known_to_be_committed_says_so(folder: Path) -> Non
             encode(Election("n1", FencingToken(1, 3), [StageSeconds("elect", 0.25), StageSeconds("fence", 0.5)])),
             "election of n1 1.3, 0.750 s",
         ),
+        (EntryKind.OUTBOX, encode(Definitions(1, [("a", "b", OnEnd("c", "d"))])), "on_end: a.b -> c.d"),
+        (EntryKind.OUTBOX, encode(Enqueue()), "enqueue: the next follow-up"),
         (EntryKind.OUTBOX, b"\x07\x01", "unknown: outbox entry of format 7 and type 1, which this version does not"),
         (EntryKind.CONFIGURATION, b"witnesses n9", "unknown: a configuration in the log that this version cannot"),
         (77, b"", "unknown: entries of kind 77 need a newer version"),
