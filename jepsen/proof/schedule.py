@@ -64,6 +64,7 @@ EXTRAS = {
     "operator.backlog": 0.12,
     "operator.lagging-node": 0.06,
     "operator.pause": 0.08,
+    "operator.reload": 0.12,
     "operator.many-claims": 0.06,
     "clients.garbage": 0.1,
     "clients.subscribers": 0.1,

@@ -52,6 +52,7 @@ class ResourceClient:
         self.effects = outside.inner.effects
         self.under_way = 0
         """The number of ``execute`` calls in flight."""
+        self.closed = False
         self._outside = outside
         self._thread = thread
         self._node = node
@@ -62,7 +63,7 @@ class ResourceClient:
         pass
 
     async def close(self) -> None:
-        pass
+        self.closed = True
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         result: Fence | None = await self._call("claim", token, holder, ())
@@ -73,6 +74,8 @@ class ResourceClient:
         return result
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        if self.closed:
+            raise ResourceUnavailable(f"the client of resource {self.name!r} is closed")
         self.under_way += 1
         for hook in tuple(self._outside.hooks.on_effect):
             hook(self._node, self.name, token)

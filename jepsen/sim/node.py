@@ -51,7 +51,7 @@ class SimNode(AssembledNode):
     writer: LogWriter
     transport: SimTransport
     runtime: SimRuntime
-    resources: Mapping[str, ResourceClient]
+    resources: dict[str, ResourceClient]  # type: ignore[assignment]
 
     def __init__(self, world: World, host: Host, process: Process) -> None:
         self.name = host.name
@@ -110,6 +110,12 @@ class SimNode(AssembledNode):
             )
             for name, outside in self._world.resources.items()
         }
+
+    def reload(self, name: str, *, remove: bool = False) -> None:
+        """Give a resource a new adapter, as a change of its definition does, or remove it."""
+        if self.up:
+            resources = {name: None if remove else self._connect_resources()[name]}
+            self.process.loop.call_soon(self.reconfigure, self.settings, resources, {})
 
     def start(self) -> None:
         self.transport.start()

@@ -109,6 +109,25 @@ def pause(
         stage.later(after_ms * MILLISECOND + after_ns, partial(stage.other_client().call, method, name=resource.name))
 
 
+@kind("operator.reload", *_BACKLOG, number("every_ms", 5, 600), lasting(600, 4000))
+def reload(
+    stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, every_ms: int, for_ns: int
+) -> None:
+    """A busy resource is reloaded again and again, and sometimes removed for a moment, while an operator intervenes."""
+    world, random = stage.world, Random(pick)
+
+    def reload_all() -> None:
+        remove = random.random() < 0.2
+        for node in world.up():
+            node.reload(resource.name, remove=remove)
+            if remove:  # Also after the fault phase has ended.
+                world.later(random.randint(1, 500) * MILLISECOND, node.reload, resource.name)
+
+    _build_backlog(stage, leader, resource, count, pick)
+    _repeat(stage, max(every_ms * MILLISECOND, for_ns // 20), for_ns, reload_all)
+    _operate(stage, for_ns)
+
+
 @kind("operator.many-claims", number("which", 0, 999))
 def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> bool:
     """A leader executes a command and is cut off before it can record that. While the resource is down, another one is

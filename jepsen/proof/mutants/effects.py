@@ -10,6 +10,7 @@ from ....raft.effects.authority import Authority
 from ....raft.effects.deadlines import Deadlines
 from ....raft.effects.dispatcher import Dispatcher
 from ....raft.effects.queue import DispatchQueue
+from ....raft.effects.replacements import Replacements
 from ....raft.effects.resource_session import ResourceSession
 from ....raft.effects.throttle import Throttle
 from ....raft.node.cluster_time import ClusterTime
@@ -104,6 +105,12 @@ MUTANTS = (
         Throttle.__init__,
         "self._empty_at_ns = now_ns",
         "self._empty_at_ns = 0",
+    ),
+    _mutant(
+        "a reloaded resource is replaced while its calls are running",
+        Replacements.advance,
+        "(old and old.executing) or (session and (session.claiming or not session.dispatcher.idle))",
+        "False",
     ),
     _mutant("a retry is woken by nothing", Dispatcher.pump, "queue.wake(cluster_now)", "pass"),
     _mutant(

@@ -74,6 +74,7 @@ RARE = {
     "an attempt that waited for its dispatch ignores a pause": Focus(
         "operator.pause", {"level": 3, "resources": "keyed", "think_ms": 3000, **_SLOW_LINKS}
     ),
+    "a reloaded resource is replaced while its calls are running": Focus("operator.reload"),
     "attempts do not count against the rate": Focus("clients.burst", _RATED),
     "a new leader starts with a full burst": Focus("clients.burst membership.transfer", _RATED),
     "a deadline is looked at by nobody": Focus("resource.down", {"wishes": 1, "think_ms": 100}),
