@@ -29,6 +29,7 @@ async def run_node(configuration: NodeConfiguration) -> int:
     Raises ConfigurationError or StorageError when the node cannot even start.
     """
     loop = asyncio.get_running_loop()
+    node: ComposedNode
     # Before the recovery, which may take long. The callback runs only when the node exists.
     loop.add_signal_handler(signal.SIGHUP, lambda: node.reloader.request())
     _provide_descriptors(configuration)

@@ -18,7 +18,7 @@ from ..raft.api.status import Check, ConfigurationStatus
 from ..raft.core.errors import ConfigurationError, TransportError
 from ..raft.logs import get_logger
 from ..raft.ports import Resource
-from ..resources.common.secret_files import file_contents, secret_files
+from ..resources.common.secret_files import POLL_S, file_contents, secret_files
 from .config import NodeConfiguration, definitions_digest
 from .config_changes import applicable, only, parts_of
 from .config_file import load
@@ -35,7 +35,6 @@ Secrets = dict[str, tuple[str, ...]]
 
 _LOG = get_logger("fencepost")
 
-SECRET_POLL_S = 0.5
 RECHECK_S = 10.0
 """How often the definitions are checked again while a resource is unusable."""
 START_CHECK_S = 10.0
@@ -224,7 +223,7 @@ class Reloader:
         """Acts on contents that two readings in a row agree on, since a file may be caught half written."""
         previous = self._secrets
         while True:
-            await asyncio.sleep(SECRET_POLL_S)
+            await asyncio.sleep(POLL_S)
             async with self._lock:
                 current = await self._blocking(lambda: _read_secrets(self._node.configuration))
                 for part, contents in current.items():

@@ -80,6 +80,9 @@ async def _check(client: Client, addresses: dict[str, str]) -> list[Reloaded]:
         except ConfigurationError as error:
             for line in error.tried:
                 problems.setdefault(line, []).append(node)
+        except FencepostError as error:
+            error.tried = (*error.tried, f"(asked {node} to check its file; no node was changed)")
+            raise
     if problems:
         raise ConfigurationError(
             "the configuration is invalid; no node was changed",

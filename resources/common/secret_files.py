@@ -14,6 +14,8 @@ from pathlib import Path
 from ...raft.values import decode_text
 
 SECRET_BYTES_MAX = 64 << 10
+POLL_S = 0.5
+"""How often the files are read."""
 
 
 class SecretFile(str):

@@ -70,7 +70,7 @@ class FencedProxy:
         self._keyed = settings.upstream_keyed
         self._again_ns = settings.horizon_ns if self._keyed else 0
         self._answer_bytes_max = settings.answer_bytes_max
-        self._authorization = authorization
+        self.authorization = authorization
         self._durably = Writer(marks)
         self._under_way: dict[Bearer, set[asyncio.Future[None]]] = {}
         self._sent: set[str] = set()
@@ -238,8 +238,8 @@ class FencedProxy:
         for name, value in request.headers:
             if name not in _HOP_BY_HOP and (name not in named or name.startswith("x-fencepost-")):
                 headers[name] = f"{headers[name]}, {value}" if name in headers else value
-        if self._authorization:
-            headers["authorization"] = self._authorization
+        if self.authorization:
+            headers["authorization"] = self.authorization
         return await self._client.request(
             request.method, self._upstream + request.target, headers=headers, content=request.body or None, whole=False
         )

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from ...raft.logs import get_logger
 from ...resources.common.http_client import HttpClient
 from ...resources.common.http_secrets import origin
+from ...resources.common.secret_files import POLL_S, SecretFile, file_contents
 from ...transport.descriptors import provide_descriptors
 from ...transport.http_messages import buffered
 from ...transport.http_port import CONNECTIONS_MAX, HttpPort
@@ -27,6 +28,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, lambda: _LOG.warning("reload_unsupported", next_step="restart the proxy"))
     marks = Marks(
         settings.fence,
         resource=settings.resource,
@@ -46,6 +48,10 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         tls=settings.tls,
     )
     proxy = FencedProxy(marks, client, settings, environment.get(settings.authorization_env, ""))
+    following = None
+    if isinstance(file := settings.authorization_env, SecretFile):
+        (proxy.authorization,) = file_contents(file)
+        following = loop.create_task(_follow_secret(proxy, file))
     server = HttpPort(settings.listen, buffered(proxy), body_bytes_max=settings.body_bytes_max)
     try:
         await client.open()
@@ -63,5 +69,21 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         await proxy.drain((settings.connect_timeout_ns + settings.answer_timeout_ns) / 1e9)
         return 0
     finally:
+        if following is not None:
+            following.cancel()
         await server.close()
         await proxy.close()
+
+
+async def _follow_secret(proxy: FencedProxy, file: SecretFile) -> None:
+    """Uses contents that two readings in a row agree on, since the file may be caught half written."""
+    previous = proxy.authorization
+    while True:
+        await asyncio.sleep(POLL_S)
+        (current,) = await asyncio.to_thread(file_contents, file)
+        if previous and not current:
+            _LOG.error("secret_unusable", error=f"{file} is empty or unreadable; the previous secret is still in use")
+        elif current and current == previous != proxy.authorization:
+            proxy.authorization = current
+            _LOG.info("secret_changed", part="proxy")
+        previous = current

@@ -11,6 +11,7 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.ports import FenceMode
 from ...resources.common.http_client import uses_tls
+from ...resources.common.secret_files import SecretFile, read_secret
 from ...resources.common.settings import (
     ADDRESS,
     BOOL,
@@ -97,7 +98,12 @@ def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
     settings = document.section(ProxySettings, document.table(document.root, ["proxy"]), ["proxy"])
     if settings is not None and not settings.upstream.startswith(("http://", "https://")):
         document.problem(["proxy", "upstream"], "must begin with http:// or https://")
-    if settings is not None and settings.authorization_env and settings.authorization_env not in environment:
+    if settings is not None and isinstance(settings.authorization_env, SecretFile):
+        try:
+            read_secret(environment, settings.authorization_env)
+        except ValueError as error:
+            document.problem(["proxy", "authorization_file"], str(error))
+    elif settings is not None and settings.authorization_env and settings.authorization_env not in environment:
         document.problem(["proxy", "authorization_env"], f"{settings.authorization_env} is not set")
     try:
         if settings is not None and (tls := settings.tls).configured:

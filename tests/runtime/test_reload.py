@@ -97,7 +97,7 @@ async def until(holds):
 async def alone(tmp_path, monkeypatch):
     (tmp_path / "reloaded_handlers.py").write_text(HANDLERS)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(reload, "SECRET_POLL_S", 0.01)
+    monkeypatch.setattr(reload, "POLL_S", 0.01)
     with ExitStack() as reserved:
         it = Alone(tmp_path, free_peer_addresses(["n1"], reserved=reserved)["n1"])
         yield it
