@@ -73,7 +73,7 @@ class KeyedApi:
         writer.write(f"HTTP/1.1 {status} {responses.get(status, '')}\r\n{head}\r\n{body}".encode("latin-1"))
         await writer.drain()
 
-    async def _connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
             while True:
                 request, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
@@ -84,7 +84,7 @@ class KeyedApi:
                 await self.send(writer, *await self.respond(method, target, headers, body))
 
     async def serve(self, port: int) -> None:
-        server = await asyncio.start_server(self._connection, "127.0.0.1", port)
+        server = await asyncio.start_server(self.connection, "127.0.0.1", port)
         await server.serve_forever()
 
 

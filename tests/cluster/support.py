@@ -262,3 +262,12 @@ async def on_every_node(cluster, holds):
         return len(found) == len(cluster.nodes) and all(map(holds, found.values()))
 
     await eventually_async(look, within_s=60, what="the expected status")
+
+
+def share_definitions(cluster: LocalCluster, definitions: str) -> Path:
+    """Write a file of definitions, and name it in every node's file."""
+    for node in cluster.nodes:
+        path = cluster.folder / f"{node}.toml"
+        path.write_text(path.read_text().replace("[node]\n", '[node]\ndefinitions = "shared.toml"\n'))
+    (cluster.folder / "shared.toml").write_text(definitions)
+    return cluster.folder / "shared.toml"
