@@ -64,7 +64,7 @@ SPECIFIED = {
     "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
     "cluster upgrade", "source init",
     "debug storage-workload", "debug storage-recover",
-    "resource pause", "resource resume", "check health",
+    "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip

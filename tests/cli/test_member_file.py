@@ -53,6 +53,14 @@ def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(trio: Cluste
     assert path.read_text().endswith("\n" + SHARED), "as it stands, comments included"
 
 
+def test_the_new_node_shares_the_file_of_definitions(trio, tmp_path):
+    (tmp_path / "shared.toml").write_text(LEDGER)
+    like(tmp_path, GOOD.replace("[node]\n", '[node]\ndefinitions = "shared.toml"\n'))
+    out = tmp_path / "elsewhere" / "n4.toml"
+    assert run(*config(trio, tmp_path, "--out", str(out))).exit_code == 0
+    assert load(out).node.definitions.resolve() == tmp_path / "shared.toml"
+
+
 def test_a_wildcard_address_is_not_handed_out(trio, tmp_path):
     trio.tap.rewrite["member.list"] = lambda body: body | {"members": [body["members"][0] | {"address": "[::]:7001"}]}
     like(tmp_path, GOOD.replace("127.0.0.1", "0.0.0.0"))

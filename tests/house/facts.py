@@ -95,6 +95,10 @@ KINDS: dict[str, tuple[str, str]] = {
         "`items`: name, kind, guarantee, activation, token, pending, in_flight, dead, in_doubt, last_error, health",
     ),
     "ResourcePause": ("`resource pause`, `resume`", "paused, changed, waiting, in_flight, in_flight_ids, warnings"),
+    "NodeReload": (
+        "`node reload`",
+        "`unreachable`, `items`: node_id, dry_run, added, changed, removed, draining, needs_restart, warnings",
+    ),
     "ResourceClaim": ("`resource claim`", "`resource`, `token`"),
     "ResourceFenceList": (
         "`resource fences`",

@@ -1,5 +1,7 @@
 """Pauses and health over HTTP."""
 
+from structlog.testing import capture_logs
+
 from .world import problem, single_node, submit
 
 
@@ -32,3 +34,14 @@ async def test_a_pause_needs_the_right_to_operate_and_names_its_caller(tmp_path)
                 assert (await caller.post("/v1/resources/ledger/pause")).status_code == status
         async with http.cluster.client() as client:
             assert "oncall" in (await client.status()).resources["ledger"].pause.by
+
+
+async def test_a_reload_needs_the_right_to_operate_and_is_audited(tmp_path):
+    async with single_node(tmp_path, tls=True) as http:
+        for name, role, status in (("viewer", "read", 403), ("oncall", "operate", 200)):
+            async with http.cluster.http("n1", token=await http.cluster.token(name, role)) as caller:
+                with capture_logs() as logs:
+                    assert (await caller.post("/v1/node/reload")).status_code == status
+        (line,) = [each for each in logs if each["event"] == "audit"]
+        assert (line["method"], line["outcome"]) == ("node.reload", "ok")
+        assert "oncall" in line["principal"]

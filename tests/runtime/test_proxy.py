@@ -557,3 +557,32 @@ async def test_a_resource_is_told_of_another_cluster_and_of_what_is_no_proxy(pro
     finally:
         for resource in (stranger, direct):
             await resource.close()
+
+
+@pytest.mark.endure
+async def test_a_changed_secret_file_is_used_and_sighup_is_survived(tmp_path: Path, http_api: HttpApi) -> None:
+    async def upstream(reader, writer):
+        head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
+        seen.append(head.partition("authorization: ")[2].splitlines()[0])
+        await reader.readuntil(b"}")
+        writer.write(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}")
+        writer.close()
+
+    async def uses_the_new_one():
+        return (await proxy.post(f"op-{len(seen)}")).is_success and seen[-1] == "bearer two"
+
+    seen, proxy = [], Proxy(tmp_path, http_api)
+    (tmp_path / "token").write_text("Bearer one\n")
+    async with await asyncio.start_server(upstream, "127.0.0.1", 0) as server, proxy.client:
+        try:
+            proxy.start(
+                upstream=f'"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"', authorization_file='"token"'
+            )
+            await proxy.claim(1)
+            await proxy.post("first")
+            os.kill(proxy.process.pid, signal.SIGHUP)
+            (tmp_path / "token").write_text("Bearer two\n")
+            await eventually_async(uses_the_new_one, within_s=30, what="the new secret")
+        finally:
+            proxy.kill()
+    assert seen[0] == "bearer one"
