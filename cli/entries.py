@@ -128,7 +128,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "election":
             seconds = sum(stage["seconds"] for stage in content["stages"])
             return f"election of {content['node']} {token_text(content['token'])}, {seconds:.3f} s"
-        case "cancel" | "redrive" | "discard":
+        case "cancel" | "retry" | "redrive" | "discard":
             return f"{content['type']} {content['id']}" + _note(content)
         case "resolve":
             return f"resolve {content['id']} as {content['finding']}" + _note(content)

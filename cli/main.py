@@ -94,6 +94,7 @@ command = FencepostGroup(
         "show": ".commands.command:show",
         "watch": ".commands.command:watch",
         "cancel": ".commands.operator_requests:cancel",
+        "retry": ".commands.operator_requests:retry",
         "redrive": ".commands.operator_requests:redrive",
         "resolve": ".commands.operator_requests:resolve",
         "discard": ".commands.operator_requests:discard",

@@ -65,6 +65,7 @@ from ..transport.peer_link import LinkStatus
 from ..transport.peers import Sighting
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .sources.coordinator import Source, SourceCoordinator
+from .sources.lookup import RowCalls
 
 _LOG = get_logger("fencepost")
 
@@ -323,6 +324,7 @@ class AssembledNode:
             sources=lambda: self.sources.status(),
             waiting_reason=effects.waiting_reason,
             explanation=effects.explanation,
+            earliest_try_ns=effects.earliest_try_ns,
             leader_address=address,
             addresses=self._addresses,
             tls=self.tls_status,
@@ -338,7 +340,8 @@ class AssembledNode:
         handlers = (
             *(queries, effects, effects.modes, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
-            CommandCalls(loop, self.machine, lambda: effects.acting, leader_address=address),
+            CommandCalls(loop, self.machine, lambda: effects.acting, address, self.levels.require),
+            RowCalls(lambda: self.sources, lambda: require_leader(loop, address)),
             MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(

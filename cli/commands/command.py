@@ -10,10 +10,11 @@ from typing import Any
 
 import click
 
-from ...raft.api.commands import CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
+from ...raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
 from ...raft.api.method import to_wire
+from ...raft.api.sources import FindRows
 from ...raft.api.status import GetStatus
-from ...raft.core.errors import CheckFailed, CommandFailed
+from ...raft.core.errors import CheckFailed, CommandFailed, FencepostError, NotFound
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...raft.outbox.operation import TERMINAL, OperationState
 from ...raft.values import suggested
@@ -48,6 +49,7 @@ _SHOW_COLUMNS = (
     "payload",
     "follows",
     Column("follow-ups", lambda row: ", ".join(map(_follow_up_text, row.follow_ups)) or None),
+    "next try=earliest_try_ns",
 )
 _ATTEMPT = Column("attempt", lambda row: row.attempt or None)
 _HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
@@ -121,12 +123,13 @@ def list_commands(session: Session, state: str | None, **filters: Any) -> None:
 @subcommand(
     examples=("fencepost command show order-1001", "fencepost command show order-1001 --history"),
     short_help="Show one command.",
-    help="Show the state and result of one command. --history adds each step, with its attempt and token.",
+    help="Show the state and result of one command. --history adds each step, with its attempt and token. "
+    "If the command is still a row in a source, the error NOT_FOUND says why it waits there.",
 )
 @click.argument("operation_id", metavar="ID")
 @click.option("--history", is_flag=True, help="Show each state change.")
 def show(session: Session, operation_id: str, history: bool) -> None:
-    found = session.ask(GetCommand(operation_id))
+    found = session.run(lambda client: _get(client, operation_id))
     render = session.render
     if history and render.format == "tsv":
         render.show("CommandHistory", {"items": found.history}, _HISTORY_COLUMNS, rows="items")
@@ -136,6 +139,25 @@ def show(session: Session, operation_id: str, history: bool) -> None:
     if history and render.format == "table":
         render.line("")
         render.show("CommandHistory", {"items": found.history}, _HISTORY_COLUMNS, rows="items")
+
+
+async def _get(client: Client, operation_id: str) -> CommandDetail:
+    """Searches the sources for a command that is not in the log."""
+    try:
+        return await client.ask(GetCommand(operation_id))
+    except NotFound as missing:
+        try:
+            waiting = await client.ask(FindRows(operation_id))
+        except FencepostError:  # An older leader, or a caller who may only submit.
+            raise missing from None
+    for row in waiting.rows[:1]:
+        where = f"{operation_id!r} is not in the log yet; it is row {row.id} of source {row.source!r}"
+        raise NotFound(f"{where}: {row.explanation}", next_step=row.remedy)
+    try:
+        return await client.ask(GetCommand(operation_id))  # Its row may have been relayed just before the search.
+    except NotFound as missing:
+        missing.tried = tuple(f"source {name!r} could not be searched: {why!r}" for name, why in waiting.errors.items())
+        raise
 
 
 @subcommand(

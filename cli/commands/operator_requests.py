@@ -1,4 +1,4 @@
-"""``fencepost command cancel|redrive|resolve|discard``: operator requests, for one command or a selection."""
+"""``fencepost command cancel|retry|redrive|resolve|discard``: operator requests, for one command or a selection."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from ...raft.api.commands import (
     GetCommand,
     RedriveCommand,
     ResolveCommand,
+    RetryCommand,
 )
 from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ..app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
@@ -25,6 +26,7 @@ from .request_batch import MakeRequest, RequestBatch
 
 _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
+    "retry": ("committed", "retry-wait"),
     "redrive": ("dead",),
     "resolve": ("in-doubt", "dead", "retry-wait"),
     "discard": ("dead",),
@@ -67,6 +69,23 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
 @_note
 def cancel(session: Session, note: str, **selection: Any) -> None:
     _run(session, "cancel", lambda each: CancelCommand(each, note), **selection)
+
+
+@subcommand(
+    examples=(
+        "fencepost command retry order-1001",
+        "fencepost command retry --resource ledger --error 'HTTP 503' --yes",
+    ),
+    short_help="Skip the backoff of waiting commands.",
+    help="Try a waiting command now: skip its backoff, and let a resource that backs off send a probe. A pause, the "
+    "rate limit, a not-before time and the order of its lane still apply. The answer is 'unchanged' if there was no "
+    "backoff. Filters select commands in retry-wait unless --state is given." + _SELECTION_HELP,
+)
+@_selection
+@_note
+def retry(session: Session, note: str, **selection: Any) -> None:
+    states = (*_STATES["retry"], "dispatched", "succeeded") if selection["operation_id"] else ("retry-wait",)
+    _run(session, "retry", lambda each: RetryCommand(each, note), states, **selection)
 
 
 @subcommand(

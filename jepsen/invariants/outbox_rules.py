@@ -22,6 +22,7 @@ from ...raft.outbox.codec import (
     OutcomeRow,
     Redrive,
     Resolve,
+    Retry,
     Uncertain,
     decode,
 )
@@ -103,6 +104,7 @@ class OutboxRules(Property):
         touched = {each.index: (each, standing(each)) for each in _touched(replay, made)}
         highest = _active_token(replay, getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
+        due = {index: each.next_try_ns for index, (each, _) in touched.items()}
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
@@ -114,6 +116,8 @@ class OutboxRules(Property):
             self._activated(entry, made, touched, highest, replay)
         elif isinstance(made, Command):
             self._submitted(entry, made, touched, replay)
+        elif isinstance(made, Retry):
+            self._retried(entry, made, touched, due)
         elif touched:
             self._operator_request(entry, made, touched, replay)
 
@@ -205,6 +209,17 @@ class OutboxRules(Property):
         stands = _active_token(replay, made.resource)
         if stands != (made.token if current else highest):
             raise self.broken(f"{_text(entry)} activates {made.token} at {made.resource}, and {stands} is active there")
+
+    def _retried(self, entry: Entry, made: Retry, touched: Touched, due: dict[int, int]) -> None:
+        """A retry ends the backoff after the attempt that it names, and changes nothing else."""
+        for index, (operation, was) in touched.items():
+            self._expect(entry, operation, was, was)
+            named = was.state is OperationState.RETRY_WAIT and was.attempt == made.attempt
+            expected = min(due[index], entry.time_ns) if named else due[index]
+            if operation.next_try_ns != expected:
+                raise self.broken(
+                    f"{_text(entry)}: {_told(operation, was)}, due at {operation.next_try_ns}, not {expected}"
+                )
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
         """Check a cancel, redrive, discard, resolve or expiry, or the mark after a restore."""
@@ -304,7 +319,7 @@ def _after_resolve(made: Resolve, was: Standing, *, over: bool) -> Standing:
 
 def _touched(replay: Replay, made: object) -> Iterable[Operation]:
     machine = replay.machine
-    if isinstance(made, Command | Cancel | Redrive | Resolve | Discard):
+    if isinstance(made, Command | Cancel | Retry | Redrive | Resolve | Discard):
         known = machine.operations.get(made.operation_id)
         return [] if known is None else [known]
     if isinstance(made, Dispatch | Outcome | Expiry | Uncertain):

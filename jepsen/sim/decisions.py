@@ -1,4 +1,4 @@
-"""An operator who cancels, redrives, discards and resolves commands.
+"""An operator who cancels, retries, redrives, discards and resolves commands.
 
 Resolutions are always correct: the operator checks the resource, and says "not applied" only if no attempt can still
 arrive.
@@ -68,7 +68,9 @@ class Decisions:
         if operation.state is OperationState.IN_DOUBT:
             settled = self._no_attempt_can_arrive(leader, operation)
             return ("command.resolve", {"as": "failed", "note": "looked"}) if settled else None
-        return ("command.cancel", {"note": "no longer wanted"}) if drawn < cancels else None
+        if drawn < cancels:
+            return "command.cancel", {"note": "no longer wanted"}
+        return ("command.retry", {"note": "now"}) if operation.state is OperationState.RETRY_WAIT else None
 
     def _no_attempt_can_arrive(self, leader: SimNode, operation: Operation) -> bool:
         resource = self._world.resources.get(operation.resource)

@@ -73,6 +73,8 @@ class CommandDetail(CommandSummary, kw_only=True):
     explanation: str = ""
     """Why it is unfinished and when it is tried next. `waiting_reason` has only reasons outside the queue."""
     metadata: dict[str, str] = {}
+    earliest_try_ns: Int64 | None = None
+    """`next_try_ns`, or later if its resource holds it back. Unset if it waits for something other than time."""
     history: list[Transition]
     follows: str | None = None
     follow_ups: list[FollowUpLink] = []
@@ -158,6 +160,11 @@ class CommandRequest(Timed[Decision]):
 @change("command.cancel", idempotent=True)
 class CancelCommand(CommandRequest):
     """Cancel a command that has not finished."""
+
+
+@change("command.retry", idempotent=True)
+class RetryCommand(CommandRequest):
+    """Skip the backoff of a command and of its resource. `did` is `unchanged` if there was none."""
 
 
 @change("command.redrive", idempotent=False)

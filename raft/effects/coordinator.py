@@ -298,6 +298,10 @@ class EffectsCoordinator:
             or (session.queued_reason(operation, now_ns) if session else "only the leader knows what it waits for")
         )
 
+    def earliest_try_ns(self, operation: Operation) -> int | None:
+        session = self._tenure.session(operation.resource) if self._tenure else None
+        return session.earliest_try_ns(operation, self.now_ns()) if session else None
+
     def now_ns(self) -> int:
         """Cluster time. A follower knows only that of its last applied entry."""
         return self._node_loop.cluster_time_ns() if self._tenure else self._machine.cluster_time_ns

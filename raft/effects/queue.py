@@ -51,6 +51,7 @@ class DispatchQueue:
         self._waiting: list[tuple[int, int, int, Operation | str]] = []
         """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
         self._waited = 0
+        self._next_probe: Operation | str | None = None
         self.may_collect = 0
         """How many more commands the next batch may wait for; 0 after a backlog, a retry or a deadline."""
         self._standing: set[str] = set()
@@ -144,6 +145,15 @@ class DispatchQueue:
             self._enter_lane(operation.lane)
         self.offer(operation)
 
+    def retried(self, operation: Operation) -> None:
+        """An operator wants it tried now, and its time may have moved. Its earlier heap item stays, and is harmless."""
+        name = operation.lane
+        self._next_probe = name or operation
+        if not name:
+            self.offer(operation)
+        elif name not in self._busy and name not in self._standing and self._head(name) is operation:
+            self._enter_lane(name)
+
     def _unblock(self, operation: Operation) -> None:
         letters = self._dead[operation.lane]
         letters.pop(operation.index, None)
@@ -234,7 +244,14 @@ class DispatchQueue:
         return head.operation_id if (head := self._head(item)) else ""
 
     def prefer_untried(self, *, newest: bool) -> None:
-        """Move a command that has not failed yet to the front. It makes a better probe than one that may be bad."""
+        """Move a command that has not failed yet to the front. It makes a better probe than one that may be bad.
+
+        A command that an operator has retried comes first.
+        """
+        wanted, self._next_probe = self._next_probe, None
+        if wanted is not None and wanted in self._ready:
+            self._ready.move_to_end(wanted, last=False)
+            return
         for item in islice(reversed(self._ready) if newest else self._ready, PROBE_SEARCH_MAX):
             if (head := self._head(item)) and not head.error:
                 self._ready.move_to_end(item, last=False)

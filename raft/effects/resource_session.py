@@ -23,6 +23,7 @@ from .in_doubt import InDoubtResolver
 from .policy import STEP_DOWNS_MAX
 from .proposing import propose
 from .pruning import Pruner
+from .queue import due_of
 from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")
@@ -182,9 +183,23 @@ class ResourceSession:
         health, throttle = self.dispatcher.health.reading(now_ns), self.dispatcher.throttle
         if oldest := oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns):
             health.oldest_id, health.oldest_ns = oldest.operation_id, max(oldest.submitted_ns, oldest.not_before_ns)
-            if (throttle.backing_off or now_ns < throttle.held_until_ns) and not self.dispatcher.paused:
+            if throttle.is_holding(now_ns) and not self.dispatcher.paused:
                 health.next_try_ns = max(throttle.ready_at_ns(), now_ns)
         return health
+
+    def retry_now(self, operation: Operation) -> None:
+        if self.filled:
+            self.dispatcher.queue.retried(operation)
+        self.dispatcher.throttle.probe_now()
+
+    def earliest_try_ns(self, operation: Operation, now_ns: int) -> int | None:
+        """None if it waits for something other than time."""
+        queue = self.dispatcher.queue
+        if self.state is not ActivationState.ACTIVE or self.dispatcher.paused:
+            return None
+        at_ns = max(due_of(operation), self.dispatcher.throttle.ready_at_ns(), now_ns)
+        expired = 0 < operation.deadline_ns <= at_ns
+        return None if expired or not queue.startable(operation) or queue.behind(operation) else at_ns
 
     def queued_reason(self, operation: Operation, now_ns: int) -> str:
         """Why a command of this active resource is not running, and when it is tried next."""

@@ -9,7 +9,7 @@ from ..api.method import to_wire
 from ..core.entry import Entry
 from ..core.level import LevelTooLow
 from ..core.token import token_json
-from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, Election
+from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
 from ..outbox.machine import SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Answered, dedupes_by_position
@@ -144,6 +144,8 @@ class Tenure:
         for operation in operations if standing else [each for each in operations if each.state is _IN_DOUBT]:
             if session.filled and kind == REDRIVE:
                 session.dispatcher.queue.redriven(operation)
+            elif kind == RETRY:
+                session.retry_now(operation)
             elif session.filled and standing and (operation.state in TERMINAL or kind == RESOLVE):
                 session.dispatcher.changed(operation)  # Other changes leave it where it is in the queue.
             if operation.state is _IN_DOUBT:
@@ -166,6 +168,15 @@ class Tenure:
         session = self._sessions.get(operation.resource)
         if session is not None:
             session.dispatcher.hold(operation)
+
+    def retry_now(self, operation: Operation) -> bool:
+        """Let a command that is due pass its resource's backoff. Returns whether there is one."""
+        session = self._sessions.get(operation.resource)
+        if session is None or not session.dispatcher.throttle.is_holding(self._context.node_loop.cluster_time_ns()):
+            return False
+        session.retry_now(operation)
+        self._context.node_loop.wake()
+        return True
 
     def withdraw(self, operation: Operation, then: Callable[[], None]) -> None:
         """See :meth:`Dispatcher.withdraw`. This node must have the resource."""

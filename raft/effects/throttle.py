@@ -48,7 +48,7 @@ class Throttle:
         self.backing_off = False
         self.probes = 0
         """Probes started in the current backoff."""
-        self._probe_at_ns = 0
+        self._probe_at_ns = self._started_ns = 0
         self._window = UNLIMITED
         """The number of concurrent calls that the slow start allows."""
         self.failing: set[str | int] = set()
@@ -74,6 +74,7 @@ class Throttle:
         return min((now_ns - self._empty_at_ns) // self._interval_ns, self._burst) if self._interval_ns else UNLIMITED
 
     def started(self, commands: int, now_ns: int) -> None:
+        self._started_ns = now_ns
         if self._interval_ns:
             full_ns = now_ns - self._burst * self._interval_ns
             self._empty_at_ns = max(self._empty_at_ns, full_ns) + commands * self._interval_ns
@@ -90,8 +91,17 @@ class Throttle:
         self._window = 1
 
     def probe_now(self) -> None:
-        """An operator has changed something, so waiting any longer is pointless."""
-        self.held_until_ns = self._probe_at_ns = self.probes = 0
+        """An operator has changed something, so waiting any longer is pointless.
+
+        Probes keep their least distance, or retrying a thousand commands would send a thousand of them.
+        """
+        soon_ns = self._started_ns + PROBE_MIN_NS
+        self.held_until_ns, self._probe_at_ns = min(self.held_until_ns, soon_ns), min(self._probe_at_ns, soon_ns)
+        self.probes = 0
+
+    def is_holding(self, now_ns: int) -> bool:
+        """Whether the target's failures keep commands waiting."""
+        return self.backing_off or now_ns < self.held_until_ns
 
     def ended(self, operations: Sequence[Operation], outcomes: Sequence[AttemptOutcome], now_ns: int) -> bool:
         """Record a call. Returns whether it ended a backoff."""

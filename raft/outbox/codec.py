@@ -36,8 +36,16 @@ RETENTION = 12
 UNCERTAIN = 13
 DEFINITIONS = 14
 ENQUEUE = 15
+RETRY = 16
 
-INTERVENTIONS = {CANCEL: "cancel", REDRIVE: "redrive", RESOLVE: "resolve", DISCARD: "discard", EXPIRY: "deadline"}
+INTERVENTIONS = {
+    CANCEL: "cancel",
+    REDRIVE: "redrive",
+    RESOLVE: "resolve",
+    DISCARD: "discard",
+    EXPIRY: "deadline",
+    RETRY: "retry",
+}
 """The entry types that change a command other than by an attempt, with their names in metrics."""
 
 OPERATION_ID_BYTES_MAX = 256
@@ -159,6 +167,14 @@ class Redrive(NamedTuple):
     note: str
 
 
+class Retry(NamedTuple):
+    """Ends the backoff that follows a command's attempt ``attempt``. From feature level 3."""
+
+    operation_id: str
+    attempt: int
+    note: str
+
+
 class Resolve(NamedTuple):
     """Resolves a command in doubt, by an operator's decision or a query of its resource."""
 
@@ -248,6 +264,7 @@ OutboxEntry = (
     | Uncertain
     | Definitions
     | Enqueue
+    | Retry
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -267,6 +284,7 @@ _KIND_OF: dict[type, int] = {
     Uncertain: UNCERTAIN,
     Definitions: DEFINITIONS,
     Enqueue: ENQUEUE,
+    Retry: RETRY,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {

@@ -35,6 +35,7 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.ELECTION: lifecycle.apply_election,
     codec.CANCEL: operator_requests.apply_cancel,
     codec.REDRIVE: operator_requests.apply_redrive,
+    codec.RETRY: operator_requests.apply_retry,
     codec.RESOLVE: operator_requests.apply_resolve,
     codec.DISCARD: operator_requests.apply_discard,
     codec.EXPIRY: operator_requests.apply_expiry,

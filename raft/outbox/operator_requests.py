@@ -1,4 +1,4 @@
-"""Applies cancel, redrive, resolve and discard requests, and expired deadlines.
+"""Applies cancel, retry, redrive, resolve and discard requests, and expired deadlines.
 
 History notes are replicated state: rewording one would make nodes of different versions diverge.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ..core.entry import Entry
 from .bookkeeping import FENCED, begin_change, finish_change, is_certainly_unapplied, is_current, is_fenced
-from .codec import Cancel, Discard, Expiry, Redrive, Resolve, unknown_entry
+from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
 from .operation import Operation, OperationState
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
@@ -60,6 +60,20 @@ def _way_to_cancel(state: OutboxState, entry: Entry, operation: Operation, cance
         return Trigger.CANCEL_UNSURE
     # The query came after the claim, so no earlier leader's attempt can follow it. This leader's own still can.
     return Trigger.CANCEL if cancel.absent and (token is None or token < cancel.token) else Trigger.CANCEL_LATER
+
+
+def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[Operation]:
+    """Only the time changes. The next attempt is subject to the same checks as if it had waited."""
+    operation = state.operations.get(retry.operation_id)
+    if operation is None or operation.state not in TRANSITIONS[Trigger.SKIP_BACKOFF]:
+        return []
+    if operation.attempt != retry.attempt or operation.next_try_ns <= entry.time_ns:
+        return []  # The backoff that the operator saw is over.
+    begin_change(state, operation)
+    operation.next_try_ns = entry.time_ns
+    note = f"backoff skipped: {retry.note}".rstrip(": ")
+    finish_change(state, entry, operation, operation.state, operation.attempt, operation.token, note)
+    return [operation]
 
 
 def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Operation]:

@@ -85,6 +85,7 @@ class Trigger(StrEnum):
     """An operator resolves a command in doubt as not applied."""
     ABSENT = "absent"
     """A query shows that a command in doubt was not applied."""
+    SKIP_BACKOFF = "skip-backoff"
     REDRIVE = "redrive"
     DISCARD = "discard"
 
@@ -123,6 +124,7 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
     Trigger.EXPIRE: {_COMMITTED: _DEAD, _RETRY_WAIT: _DEAD},
     Trigger.GIVE_UP: {_IN_DOUBT: _DEAD},
     Trigger.ABSENT: {_IN_DOUBT: _RETRY_WAIT},
+    Trigger.SKIP_BACKOFF: {_RETRY_WAIT: _RETRY_WAIT},
     Trigger.REDRIVE: {_DEAD: _COMMITTED},
     Trigger.DISCARD: {_DEAD: OperationState.FAILED},
 }

@@ -357,6 +357,11 @@ class Outbox:
         return await self._running.client.resume(resource, note=note, timeout_s=timeout_s)
 
     @at_home
+    async def retry(self, id: str | UUID, *, note: str = "", timeout_s: Duration | None = None) -> dict[str, Any]:
+        """As :meth:`Client.retry`, from any node."""
+        return await self._running.client.retry(id, note=note, timeout_s=timeout_s)
+
+    @at_home
     async def health(self, *, timeout_s: Duration | None = None) -> dict[str, Health]:
         """The health of each resource, as the leader sees it. Raises :class:`NoLeader`."""
         status = await self._running.client.status(timeout_s=timeout_s)

@@ -313,6 +313,11 @@ async def cancel_command(call: Call) -> Any:
     return await call.ask(api.CancelCommand)
 
 
+async def retry_command(call: Call) -> Any:
+    """Skip the backoff of a command and of its resource."""
+    return await call.ask(api.RetryCommand)
+
+
 async def redrive_command(call: Call) -> Any:
     """Retry a dead letter."""
     return await call.ask(api.RedriveCommand)
@@ -339,6 +344,7 @@ OPERATIONS = (
     Operation("GET", "/v1/commands", list_commands, CommandList, ListQuery),
     Operation("POST", "/v1/batch", submit_batch, BatchLine, SubmitQuery, Submission, LINES, _PREFIX),
     Operation("POST", "/v1/commands/{id}/cancel", cancel_command, api.Decision, body=Note),
+    Operation("POST", "/v1/commands/{id}/retry", retry_command, api.Decision, body=Note),
     Operation("POST", "/v1/commands/{id}/redrive", redrive_command, api.Decision, body=Redrive),
     Operation("POST", "/v1/commands/{id}/discard", discard_command, api.Decision, body=Note),
     Operation("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),

@@ -36,7 +36,7 @@ class SourceCoordinator(LoopObserver):
     def __init__(
         self, sources: Mapping[str, Source], cluster_id: str, effects: EffectsCoordinator, service: ClientService
     ) -> None:
-        self._sources = dict(sources)
+        self.sources = dict(sources)
         self._cluster_id = cluster_id
         self._effects = effects
         self._service = service
@@ -56,12 +56,12 @@ class SourceCoordinator(LoopObserver):
         for name, source in sources.items():
             self._stop(name)
             if source is None:
-                del self._sources[name]
+                del self.sources[name]
             else:
-                self._sources[name] = source
+                self.sources[name] = source
 
     def before_turn_ends(self, now: int) -> None:
-        if not self._sources:
+        if not self.sources:
             return
         tenure, replacements = self._effects.acting, self._effects.replacements
         if tenure is not self._tenure:
@@ -77,8 +77,8 @@ class SourceCoordinator(LoopObserver):
                 self._known_effects = effects
                 for name in list(self._progress):
                     self._stop(name)
-        if len(self._progress) < len(self._sources):
-            for name in [name for name in self._sources if name not in self._progress]:
+        if len(self._progress) < len(self.sources):
+            for name in [name for name in self.sources if name not in self._progress]:
                 self._start(name, tenure)
         if now >= self._assess_at_ns:
             self._assess_at_ns = now + ASSESS_NS
@@ -96,27 +96,34 @@ class SourceCoordinator(LoopObserver):
             del self._health[name]
             self._relayed_before[name] += self._progress.pop(name).relayed
 
+    @property
+    def runtime(self) -> ThreadRuntime:
+        """The relays' thread, started on first use."""
+        if self._runtime is None:
+            loop = asyncio.get_running_loop()
+            new_loop = type(loop) if type(loop).__module__ == "uvloop" else asyncio.new_event_loop
+            self._runtime = ThreadRuntime(loop, new_loop=new_loop)
+        return self._runtime
+
     def _start(self, name: str, tenure: Tenure) -> None:
         loop = asyncio.get_running_loop()
-        new_loop = type(loop) if type(loop).__module__ == "uvloop" else asyncio.new_event_loop
-        self._runtime = self._runtime or ThreadRuntime(loop, new_loop=new_loop)
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
         intake = Intake(self._service, tenure.authority.valid)
-        relay = Relay(name, self._sources[name].connect, owner, self._known_effects, intake, loop)
+        relay = Relay(name, self.sources[name].connect, owner, self._known_effects, intake, loop)
         self._progress[name], self._stops[name] = relay.progress, Future()
         self._health[name] = SourceHealth(name, relay.progress, self._effects.now_ns())
-        self._runtime.run(partial(_run, relay, self._stops[name]), _ended)
+        self.runtime.run(partial(_run, relay, self._stops[name]), _ended)
 
     def status(self) -> dict[str, dict[str, Any]]:
         body = {}
-        for name, source in self._sources.items():
+        for name, source in self.sources.items():
             progress = self._progress.get(name) or Progress("follower" if self._effects.token is None else "waiting")
             survey, health = progress.survey, self._health.get(name)
             body[name] = {
                 "kind": source.kind,
                 "state": progress.state,
                 **{field: getattr(survey, field, None) for field in ("backlog", "oldest_s", "refused")},
-                "refused_rows": [_refused_row(*row) for row in survey.refused_rows] if survey else [],
+                "refused_rows": [refused_row(*row) for row in survey.refused_rows] if survey else [],
                 "relayed": self._relayed_before[name] + progress.relayed,
                 "last_error": progress.last_error,
                 "health": to_wire(health.reading(self._effects.now_ns())) if health else None,
@@ -140,6 +147,6 @@ def _ended(result: None, error: BaseException | None) -> None:
         _LOG.error("relay failed", exc_info=error)
 
 
-def _refused_row(row_id: int, *texts: object) -> dict[str, Any]:
+def refused_row(row_id: int, *texts: object) -> dict[str, Any]:
     valid = (str(text).encode("utf-8", "backslashreplace").decode() for text in texts)
     return {"id": row_id, **dict(zip(("operation_id", "resource", "lane", "error"), valid, strict=True))}

@@ -6,7 +6,7 @@ from ...raft.api.health import Health, HealthState
 from ...raft.effects.health import HealthTracker
 from .relay import Progress
 
-_REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
 
 
 class SourceHealth:
@@ -32,7 +32,7 @@ class SourceHealth:
             state, (row_id, *_, error) = HealthState.DEGRADED, survey.refused_rows[0]
             text = f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode()
             if text != tracker.last_error:
-                tracker.note_error(text, _REFUSED_REMEDY, now_ns)
+                tracker.note_error(text, REFUSED_REMEDY, now_ns)
         tracker.enter(state, now_ns)
 
     def reading(self, now_ns: int) -> Health:

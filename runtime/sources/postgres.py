@@ -38,6 +38,7 @@ from .table import (
     Row,
     Survey,
     poll_delay_s,
+    read_by_operation_id,
     read_refused,
 )
 
@@ -233,6 +234,10 @@ class PostgresTable:
         listing = read_refused(await self._connection.text_format())
         shown = await self._connection.decode(await self._connection.fetch(listing)) if refused else []
         return Survey(backlog, oldest_s, refused, first, shown)
+
+    async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
+        query = read_by_operation_id(await self._connection.text_format())
+        return await self._connection.decode(await self._connection.fetch(query, operation_id))
 
     async def close(self) -> None:
         await self._connection.close()

@@ -38,6 +38,7 @@ from .table import (
     needs_migration,
     not_initialised,
     poll_delay_s,
+    read_by_operation_id,
     read_refused,
 )
 
@@ -214,6 +215,10 @@ class SqliteTable:
             )
 
         return await self._transact(work, write=False)
+
+    async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
+        query = read_by_operation_id("{}")
+        return await self._transact(lambda each: each.execute(query, {"1": operation_id}).fetchall(), write=False)
 
     async def close(self) -> None:
         dropped = self._thread.submit(self._connection.drop)

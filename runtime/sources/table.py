@@ -98,11 +98,23 @@ def decode_text(data: bytes) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 
+def _select_shown(text: str) -> str:
+    columns = (text.format(f"substr(CAST({name} AS text), 1, {length})") for name, length in REFUSED_COLUMNS.items())
+    return f"SELECT id, {', '.join(columns)} FROM fencepost_outbox"
+
+
 def read_refused(text: str) -> str:
     """The query for the first refused rows. ``text`` is a format that wraps each column."""
-    columns = (text.format(f"substr(CAST({name} AS text), 1, {length})") for name, length in REFUSED_COLUMNS.items())
-    return f"""SELECT id, {", ".join(columns)} FROM fencepost_outbox
-        WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"""
+    return f"{_select_shown(text)} WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"
+
+
+def read_by_operation_id(text: str) -> str:
+    """The query of :meth:`Table.find`. ``text`` is as for :func:`read_refused`."""
+    return f"""WITH wanted AS (SELECT id, resource, lane FROM fencepost_outbox
+            WHERE CAST(operation_id AS text) = $1 ORDER BY id LIMIT 1)
+        {_select_shown(text)} WHERE id IN (SELECT id FROM wanted UNION ALL
+            SELECT min(r.id + 0) FROM fencepost_outbox r JOIN wanted w ON r.resource = w.resource AND r.lane = w.lane
+            WHERE r.error IS NOT NULL AND r.lane <> '' AND r.id < w.id) ORDER BY id DESC"""
 
 
 def needs_migration(name: str, added: Sequence[Sequence[Any]]) -> bool:
@@ -152,6 +164,12 @@ class Table(Protocol):
 
     async def survey(self, paused: Collection[str]) -> Survey:
         """Scan the whole table. Needs no claim."""
+
+    async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
+        """The first row with this operation id, then the first refused row ahead of it in its lane, if they exist.
+
+        Each has its id and ``REFUSED_COLUMNS``. Scans the table, and needs no claim.
+        """
 
     async def close(self) -> None: ...
 

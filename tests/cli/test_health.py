@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from .nodes import Cluster
 from .running import run, run_json
 
@@ -21,6 +23,10 @@ def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) ->
     assert run("check", "health", "ledger", *to).exit_code == 0
     assert run("check", "health", "legder", *to).exit_code == 7
     assert run("check", "ready", *to).exit_code == 0
+    assert re.search(r"^next try +in ", run("command", "show", "a1", *to).stdout, re.MULTILINE)
+    code, body = run_json("command", "retry", "--resource", "mail", "--yes", *to)
+    assert (code, body["counts"]) == (0, {"retried": 2})
+    fresh.until(lambda: fresh.nodes["n1"].machine.operations["b1"].attempt == 2, "b1 is tried again")
 
 
 def test_a_pause_names_what_is_in_flight_and_fails_the_check(cluster: Cluster) -> None:

@@ -64,7 +64,7 @@ SPECIFIED = {
     "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
     "cluster upgrade", "source init",
     "debug storage-workload", "debug storage-recover",
-    "resource pause", "resource resume", "check health", "node reload",
+    "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
@@ -121,7 +121,13 @@ path = "deliveries.db"
 schema = "CREATE TABLE IF NOT EXISTS deliveries(id)"
 effects.store.sql = "INSERT INTO deliveries VALUES (:delivery)"
 """
-ORDER_STATES = {"cancel": "committed", "redrive": "dead", "resolve": "in-doubt", "discard": "dead"}
+ORDER_STATES = {
+    "retry": "retry-wait",
+    "cancel": "committed",
+    "redrive": "dead",
+    "resolve": "in-doubt",
+    "discard": "dead",
+}
 """The state of order-1001 that the examples of a request need."""
 
 
@@ -367,7 +373,7 @@ def completions(line: str, **variables: str) -> list[str]:
 @pytest.mark.parametrize(
     ("line", "offered"),
     [
-        ("command ", "list show watch cancel redrive resolve discard"),
+        ("command ", "list show watch cancel retry redrive resolve discard"),
         ("submit ", "deliveries ledger"),
         ("submit l", "ledger"),
         ("submit ledger ", "credit debit"),

@@ -102,6 +102,58 @@ def test_retry_after_holds_back_the_others():
         world.settle(within_s=2)
 
 
+@pytest.mark.parametrize("lane", ["", "k"])
+def test_a_retry_skips_the_backoff_and_queues_the_command_once(lane):
+    with Provider() as world:
+        world.fault = lambda name: Retryable("HTTP 429", after_s=30)
+        world.order(1, lane=lane)
+        world.advance(1)
+        waiting = world.reply(world.leader(), "command.get", id="o0")
+        assert waiting["earliest_try_ns"] == waiting["next_try_ns"] > world.leader().loop.cluster_time_ns() + 28 * S
+        for attempt in (2, 3):
+            assert world.reply(world.leader(), "command.retry", id="o0", note="fixed")["did"] == "retried"
+            world.advance(10)
+            assert len(world.calls) == attempt
+        assert world.calls_in(19) == 0, "the skipped times pass without a call"
+        world.fault = lambda name: None
+        assert world.calls_in(60) == 1
+        notes = [row["note"] for row in world.reply(world.leader(), "command.get", id="o0")["history"]]
+        assert notes.count("backoff skipped: fixed") == 2
+        assert world.reply(world.leader(), "command.retry", id="o0")["did"] == "unchanged"
+
+
+def test_a_retry_waits_for_a_pause_and_survives_a_failover():
+    with Provider() as world:
+        world.fault = lambda name: Retryable("HTTP 429", after_s=3000)
+        world.order(1)
+        world.advance(1)
+        world.reply(world.leader(), "resource.pause", name="ledger")
+        world.reply(world.leader(), "command.retry", id="o0")
+        assert world.reply(world.leader(), "command.get", id="o0")["earliest_try_ns"] is None
+        world.kill(world.leader().name)
+        assert world.calls_in(10) == 0
+        world.fault = lambda name: Permanent("HTTP 400")
+        world.reply(world.active_leader(), "resource.resume", name="ledger")
+        assert world.calls_in(1) == 1
+        assert world.error(world.leader(), "command.retry", id="o0").code == "WRONG_STATE"
+
+
+def test_a_retried_command_is_the_next_probe_and_many_retries_send_few():
+    with Provider() as world:
+        world.fault = lambda name: Retryable("HTTP 503")
+        world.order(100)
+        world.advance(10)
+        began_ns, before = world.now_ns, len(world.calls)
+        for number in range(100):
+            world.reply(world.leader(), "command.retry", id=f"o{number}")
+            world.advance(0.02)
+        assert 2 <= len(world.calls) - before <= 1 + 2 * (world.now_ns - began_ns) / S
+        world.advance(10)
+        world.fault = lambda name: name != "o50" and Retryable("HTTP 503")
+        assert world.reply(world.leader(), "command.retry", id="o50")["did"] == "retried"
+        world.until(lambda: world.specs[0].store.effects, within_s=0.6)
+
+
 def test_the_rate_counts_retries_and_holds_across_a_failover():
     with Provider(interval_ns=S // 20, burst=5) as world:
         failed = set()

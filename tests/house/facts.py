@@ -85,7 +85,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "CommandHistory": ("`command show --history -o tsv`", "the steps alone"),
     "CommandStep": ("`command watch`", "one step: index, time_ns, state, attempt, token, note"),
     "CommandDecision": (
-        "`command cancel`, `redrive`, `resolve`, `discard`",
+        "`command cancel`, `retry`, `redrive`, `resolve`, `discard`",
         "`id`, `did`, `definite` (false if only requested), `state`, `attempt`, `error`",
     ),
     "CommandDecisionList": ("the same, with filters", "`action`, `dry_run`, `matched`, `counts`, `items`"),

@@ -18,6 +18,7 @@ async def test_a_pause_is_shown_and_leaves_the_node_ready(tmp_path):
         shown = await ledger(http)
         assert (shown["health"]["state"], shown["health"]["oldest_id"]) == ("paused", "a")
         assert shown["pause"]["note"] == "audit"
+        assert (await http.post("/v1/commands/a/retry")).json()["did"] == "unchanged"
         metrics = (await http.get("/metrics")).text
         assert 'fencepost_resource_health{resource="ledger",state="paused"} 1.0' in metrics
         assert 'fencepost_resource_paused{resource="ledger"} 1.0' in metrics

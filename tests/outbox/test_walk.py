@@ -28,6 +28,7 @@ from fencepost.raft.outbox.codec import (
     Redrive,
     Resolve,
     Retention,
+    Retry,
     StageSeconds,
     Tick,
     Uncertain,
@@ -108,6 +109,8 @@ class Walk:
         seldom = [name for name, each in self.machine.operations.items() if each.state in SELDOM]
         name = chance.choice(seldom if seldom and chance.random() < 0.7 else names)
         kind = chance.random()
+        if kind < 0.07 and name in self.machine.operations:
+            return Retry(name, self.machine.operations[name].attempt, "now")
         if kind < 0.35:
             return Cancel(name, token, chance.random() < 0.2, "no longer wanted")
         if kind < 0.55:

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from fencepost.raft.api.sources import FindRows
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.node import service
 from fencepost.raft.outbox import state
@@ -48,7 +49,7 @@ async def test_a_bad_row_holds_only_its_lane_until_it_is_repaired(shop):
         shop.insert(-1, operation_id="by-row")
         for lane, (_, columns) in enumerate(cases):
             shop.insert(**{"payload": 0, **columns}, lane=str(lane))
-            shop.insert(100 + lane, lane=str(lane))
+            shop.insert(100 + lane, lane=str(lane), operation_id=f"behind-{lane}")
         shop.insert(0)
         shop.execute("COMMIT")
         await shop.status(state="active", backlog=16, refused=8, relayed=2)
@@ -58,6 +59,12 @@ async def test_a_bad_row_holds_only_its_lane_until_it_is_repaired(shop):
         assert "source shop: active, backlog 16" in shown
         assert "chrage" in shown
         assert "source shop: degraded since" in shown
+        for operation_id, why in (("behind-6", "behind row 14 ('by-client')"), ("a-typo", "no command 'a-typo'")):
+            said = await asyncio.to_thread(run, "command", "show", operation_id, "--endpoints", shop.endpoint)
+            assert (said.exit_code, why in said.stderr, "searched" in said.stderr) == (7, True, False), said.stderr
+        [row] = (await shop.client.ask(FindRows("by-client"))).rows
+        assert (row.source, row.id) == ("shop", 14)
+        assert row.explanation.startswith('it was refused: "OPERATION_ID_REUSED')
         shop.execute(
             """UPDATE fencepost_outbox SET error = NULL, effect = 'charge', operation_id = id,
             payload = lane WHERE error IS NOT NULL"""

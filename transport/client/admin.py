@@ -24,6 +24,7 @@ from ...raft.api.commands import (
     ListCommands,
     RedriveCommand,
     ResolveCommand,
+    RetryCommand,
 )
 from ...raft.api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
 from ...raft.core.command_state import CommandState
@@ -187,6 +188,13 @@ class AdminClient:
         :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`.
         """
         return await self._decide(CancelCommand(id_text(operation_id), note), timeout_s)
+
+    async def retry(
+        self, operation_id: str | UUID, *, note: str = "", timeout_s: Duration | None = None
+    ) -> dict[str, Any]:
+        """Skip the backoff of a command and of its resource. ``did`` is ``unchanged`` if there was none.
+        A pause, the rate limit and the order of its lane still apply. Raises what :meth:`cancel` does."""
+        return await self._decide(RetryCommand(id_text(operation_id), note), timeout_s)
 
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: Duration | None = None

@@ -109,6 +109,7 @@ class SyncClient:
     promote_member = _blocking(Client.promote_member)
     remove_member = _blocking(Client.remove_member)
     cancel = _blocking(Client.cancel)
+    retry = _blocking(Client.retry)
     redrive = _blocking(Client.redrive)
     resolve = _blocking(Client.resolve)
     discard = _blocking(Client.discard)

@@ -1,4 +1,4 @@
-"""Operator requests: ``command.cancel``, ``redrive``, ``resolve``, ``discard`` and ``resource.claim``.
+"""Operator requests: ``command.cancel``, ``retry``, ``redrive``, ``resolve``, ``discard`` and ``resource.claim``.
 
 A request about a command becomes a log entry and is decided when that is applied. The reply reports the decision.
 """
@@ -9,13 +9,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from ...api.commands import CancelCommand, CommandRequest, Decision, DiscardCommand, RedriveCommand, ResolveCommand
+from ...api.commands import (
+    CancelCommand,
+    CommandRequest,
+    Decision,
+    DiscardCommand,
+    RedriveCommand,
+    ResolveCommand,
+    RetryCommand,
+)
 from ...api.method import Reply, Token, serves
 from ...api.resources import Claimed, ClaimResource
 from ...core.entry import Entry, EntryKind
 from ...core.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...core.token import FencingToken
-from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, check_note, encode
+from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, Retry, check_note, encode
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ...outbox.transitions import Finding
@@ -39,6 +47,8 @@ class Tenure(Protocol):
 
     def hold(self, operation: Operation) -> None: ...
 
+    def retry_now(self, operation: Operation) -> bool: ...
+
     def withdraw(self, operation: Operation, then: Callable[[], None]) -> None: ...
 
     def ask(self, operation: Operation, answered: Callable[[Answered | None], None]) -> None: ...
@@ -59,6 +69,7 @@ class CommandCalls:
     acting: Callable[[], Tenure | None]
     """This node's tenure, once it has applied everything that earlier leaders committed."""
     leader_address: Callable[[str], str]
+    require_level: Callable[[str, int], None]
 
     @serves(CancelCommand)
     def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
@@ -78,6 +89,22 @@ class CommandCalls:
                 self._propose(call, operation, Cancel(operation.operation_id, tenure.token, absent, note), "cancelled")
 
         tenure.ask(operation, call.contained(answered))
+
+    @serves(RetryCommand)
+    def retry(self, request: RetryCommand, reply: Reply[Decision]) -> None:
+        tenure, operation, note = self._find(request)
+        self.require_level("retrying a command", 3)
+        state = operation.state
+        if state is OperationState.RETRY_WAIT and operation.next_try_ns > self.loop.cluster_time_ns():
+            call = self._call(request, reply, operation, "retried")
+            self._propose(call, operation, Retry(operation.operation_id, operation.attempt, note), "retried")
+        elif state in (OperationState.COMMITTED, OperationState.RETRY_WAIT):
+            reply(_body(operation, "retried" if tenure.retry_now(operation) else "unchanged"), None)
+        elif state in (OperationState.DISPATCHED, OperationState.SUCCEEDED):
+            # No error, because retrying the first of many commands can set all of them going.
+            reply(_body(operation, "unchanged"), None)
+        else:
+            raise _wrong(operation, "it is not waiting for another attempt")
 
     @serves(RedriveCommand)
     def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
@@ -202,6 +229,8 @@ class _RequestSink(ProposalSink):
                 self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry"))
             else:
                 self._call.answer(_body(operation, "requested"))
+        elif self._word == "retried" and not results[0]:
+            self._call.answer(_body(operation, "unchanged"))
         elif self._word != "cancelled" and not results[0]:
             self._call.fail(_wrong(operation, f"it was not {self._word}"))
         else:

@@ -61,6 +61,7 @@ class NodeQueries:
     """Takes the result of ``resources``."""
     waiting_reason: Callable[[Operation], str]
     explanation: Callable[[Operation], str]
+    earliest_try_ns: Callable[[Operation], int | None]
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
@@ -216,6 +217,7 @@ class NodeQueries:
             may_have_been_applied=self._may_have_been_applied(operation),
             waiting_reason="" if operation.state in TERMINAL else self.waiting_reason(operation),
             explanation="" if operation.state in TERMINAL else self.explanation(operation),
+            earliest_try_ns=self.earliest_try_ns(operation),
             history=[
                 Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note)
                 for row in operation.history

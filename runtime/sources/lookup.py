@@ -1,0 +1,75 @@
+"""``source.find``: says why the row with an operation id is still in its table."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from ...raft.api.method import Reply, serves
+from ...raft.api.sources import FindRows, WaitingRow, WaitingRows
+from ...raft.core.errors import Busy
+from ...raft.effects.batch import text_of
+from ...raft.outbox.codec import Command, check_command
+from .coordinator import Source, SourceCoordinator, refused_row
+from .health import REFUSED_REMEDY
+
+LOOKUPS_MAX = 2
+"""Each opens a connection to the application's database, and scans the table."""
+TIMEOUT_S = 5.0
+
+
+@dataclass
+class RowCalls:
+    coordinator: Callable[[], SourceCoordinator]
+    require_leader: Callable[[], None]
+    _running: int = 0
+
+    @serves(FindRows)
+    def find(self, request: FindRows, reply: Reply[WaitingRows]) -> None:
+        self.require_leader()
+        check_command(Command(request.id, "-", "-", "", b""))
+        coordinator, found = self.coordinator(), WaitingRows([], {})
+        if not coordinator.sources:
+            reply(found, None)
+            return
+        if self._running >= LOOKUPS_MAX:
+            raise Busy("the sources are being searched already", next_step="retry")
+        searches = [partial(_search, *each, request.id, found) for each in coordinator.sources.items()]
+
+        async def search_all() -> None:
+            await asyncio.gather(*(search() for search in searches))
+
+        def done(_: None, error: BaseException | None) -> None:
+            self._running -= 1
+            reply(found, error)
+
+        coordinator.runtime.run(search_all, done)
+        self._running += 1
+
+
+async def _search(name: str, source: Source, operation_id: str, found: WaitingRows) -> None:
+    table = source.connect()
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            if rows := await table.find(operation_id):
+                found.rows.append(_explained(name, rows))
+    except Exception as error:  # The other sources may still have it.
+        found.errors[name] = text_of(error)
+    finally:
+        await table.close()
+
+
+def _explained(source: str, rows: Sequence[Sequence[Any]]) -> WaitingRow:
+    row, ahead = refused_row(*rows[0]), refused_row(*rows[-1])
+    if rows[0][-1] is not None:
+        why, remedy = f"it was refused: {row['error']!r}", REFUSED_REMEDY
+    elif len(rows) > 1:
+        behind = f"row {ahead['id']} ({ahead['operation_id']!r}) in lane {row['lane']!r}"
+        why, remedy = f"it is behind {behind}, which was refused: {ahead['error']!r}", REFUSED_REMEDY
+    else:
+        why = "rows wait while the source fails, or while their resource or lane has many unfinished commands"
+        remedy = "fencepost status"
+    return WaitingRow(source, row["id"], row["resource"], row["lane"], why, remedy)
