@@ -11,7 +11,7 @@ from .segments import VOTE_BYTES_MAX
 from .standing import LogState
 
 
-class Admission:
+class WriteOrder:
     """The log as it will be once everything that was admitted is written. Used by one thread."""
 
     __slots__ = ("commit_index", "hard_state", "last_index", "sequence")

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from .disk import Disk
 from .failures import corrupt_file, disk_errors, disk_failure
-from .room import Room
+from .room import DiskSpace
 from .segments import (
     HEADER_BYTES,
     ActiveSegment,
@@ -70,15 +70,15 @@ def roll(
     entropy: Callable[[int], bytes],
     state: LogState,
     first: int,
-    room: Room,
+    space: DiskSpace,
 ) -> ActiveSegment:
     """Finish a segment and start the next, from the spare if there is one. The order is file, name, manifest, use."""
     active.finish()
     directory = active.path.parent
     number = active.header.number + 1
     header = SegmentHeader(number, active.end, spare.draw_salt(entropy), active.header.instance, state)
-    following = room.spend(lambda: _begin(disk, directory, header, spare))
-    room.spend(lambda: write_manifest(disk, directory, header.instance, Manifest(first, header.number)))
+    following = space.retry_if_full(lambda: _begin(disk, directory, header, spare))
+    space.retry_if_full(lambda: write_manifest(disk, directory, header.instance, Manifest(first, number)))
     active.close()
     return following
 
@@ -89,9 +89,9 @@ def _begin(disk: Disk, directory: Path, header: SegmentHeader, spare: Spare) -> 
     return open_segment(disk, create_segment(disk, directory, header), header, HEADER_BYTES)
 
 
-def trim(disk: Disk, directory: Path, instance: bytes, manifest: Manifest, spare: Spare, room: Room) -> None:
+def trim(disk: Disk, directory: Path, instance: bytes, manifest: Manifest, spare: Spare, space: DiskSpace) -> None:
     """Let the log begin at ``manifest.first``, and delete or recycle what is before it."""
-    room.spend(lambda: write_manifest(disk, directory, instance, manifest))
+    space.retry_if_full(lambda: write_manifest(disk, directory, instance, manifest))
     remove_before(disk, directory, manifest.first, spare)
 
 

@@ -87,14 +87,14 @@ def write_fully(file: File, offset: int, buffers: Sequence[Buffer]) -> int:
     total = sum(map(len, buffers))
     written = file.write_at(offset, buffers)
     while written < total:
-        step = file.write_at(offset + written, _behind(buffers, written))
+        step = file.write_at(offset + written, _remaining(buffers, written))
         if step <= 0:
             raise OSError(EIO, "a write made no progress")
         written += step
     return written
 
 
-def _behind(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
+def _remaining(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
     """The buffers after their first ``written`` bytes, without copying."""
     for number, buffer in enumerate(buffers):
         if written < len(buffer):

@@ -34,7 +34,7 @@ READ_BYTES = 256 << 10
 """How much is read of a file at a time."""
 
 
-class Mark(NamedTuple):
+class IndexPoint(NamedTuple):
     first: int
     """The log index of the first entry that it stands for."""
     segment: int
@@ -44,10 +44,10 @@ class Mark(NamedTuple):
     """Writes of that record that do not count."""
 
 
-class Stretch(NamedTuple):
+class IndexRange(NamedTuple):
     """A mark, the last index that it stands for (0: no bound), and the seed of its segment."""
 
-    mark: Mark
+    point: IndexPoint
     last: int
     seed: int
 
@@ -57,11 +57,11 @@ class EntryIndex:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._marks: list[Mark] = []
+        self._points: list[IndexPoint] = []
         self._seeds: dict[int, int] = {}
 
     def __len__(self) -> int:
-        return len(self._marks)
+        return len(self._points)
 
     # -- what changes it ----------------------------------------------------------------------------
 
@@ -75,43 +75,43 @@ class EntryIndex:
             for skip, (_, _, truncate_from, entries, _, reset, _) in enumerate(writes):
                 if truncate_from or reset is not None or entries:
                     first = entries[0].index if entries else 0
-                    behind = 0 if reset is None else reset.last_index
-                    self.note(Mark(first, segment, offset, skip), truncate_from, behind)
+                    reset_to = 0 if reset is None else reset.last_index
+                    self.note(IndexPoint(first, segment, offset, skip), truncate_from, reset_to)
 
-    def note(self, mark: Mark, truncate_from: int, reset_to: int) -> None:
+    def note(self, point: IndexPoint, truncate_from: int, reset_to: int) -> None:
         """One write: it deletes from an index on, or everything (the log goes on behind ``reset_to``), 0 for
         neither, and has entries from ``mark.first`` on, 0 for none."""
-        marks = self._marks
+        points = self._points
         if reset_to:
-            marks.clear()
+            points.clear()
         elif truncate_from:
-            while marks and marks[-1].first >= truncate_from:
-                marks.pop()
+            while points and points[-1].first >= truncate_from:
+                points.pop()
         if truncate_from or reset_to:
-            marks.append(mark._replace(first=reset_to + 1 if reset_to else truncate_from))
-        elif mark.first:
-            last = marks[-1] if marks else None
-            if last is None or last.segment != mark.segment or mark.offset - last.offset >= STRIDE_BYTES:
-                marks.append(mark)
+            points.append(point._replace(first=reset_to + 1 if reset_to else truncate_from))
+        elif point.first:
+            last = points[-1] if points else None
+            if last is None or last.segment != point.segment or point.offset - last.offset >= STRIDE_BYTES:
+                points.append(point)
 
     def drop_before(self, segment: int) -> None:
         """The segments before this one are going."""
         with self._lock:
-            self._marks = [mark for mark in self._marks if mark.segment >= segment]
+            self._points = [point for point in self._points if point.segment >= segment]
             self._seeds = {number: seed for number, seed in self._seeds.items() if number >= segment}
 
     # -- what others read ---------------------------------------------------------------------------
 
-    def find(self, index: int) -> Stretch | None:
+    def find(self, index: int) -> IndexRange | None:
         """What stands for ``index``; None if that is not kept."""
         with self._lock:
-            marks = self._marks
-            place = bisect_right(marks, index, key=lambda mark: mark.first)
+            points = self._points
+            place = bisect_right(points, index, key=lambda point: point.first)
             if place == 0:
                 return None
-            mark = marks[place - 1]
-            last = marks[place].first - 1 if place < len(marks) else 0
-            return Stretch(mark, last, self._seeds[mark.segment])
+            point = points[place - 1]
+            last = points[place].first - 1 if place < len(points) else 0
+            return IndexRange(point, last, self._seeds[point.segment])
 
     def keeps(self, segment: int) -> bool:
         with self._lock:
@@ -136,35 +136,35 @@ class EntryReader:
         size = 0
         pages = _Pages(self._disk, self._directory)
         while start <= end:
-            stretch = self._index.find(start)
-            if stretch is None:  # Before the reading, or during it: then what was found is compacted, too.
+            span = self._index.find(start)
+            if span is None:  # Before the reading, or during it: then what was found is compacted, too.
                 raise NotFound(f"entry {start} is compacted")
-            last = min(end, stretch.last or end)
+            last = min(end, span.last or end)
             try:
-                for entry in self._entries(pages, stretch, start, last):
+                for entry in self._entries(pages, span, start, last):
                     size += len(entry.data)
                     if size > bytes_max and found:
                         return found
                     found.append(entry)
             except (FileNotFoundError, StorageCorrupt) as error:
-                if not self._index.keeps(stretch.mark.segment):
+                if not self._index.keeps(span.point.segment):
                     raise NotFound(f"entry {start} was compacted while it was read") from error
                 if isinstance(error, StorageCorrupt):
                     raise
-                raise corrupt(pages.path(stretch.mark.segment), 0, start, "the segment is missing") from error
+                raise corrupt(pages.path(span.point.segment), 0, start, "the segment is missing") from error
             except OSError as error:
-                raise disk_failure(error, "reading", pages.path(stretch.mark.segment)) from error
+                raise disk_failure(error, "reading", pages.path(span.point.segment)) from error
             start = last + 1
         return found
 
-    def _entries(self, pages: _Pages, stretch: Stretch, start: int, last: int) -> Iterator[Entry]:
+    def _entries(self, pages: _Pages, span: IndexRange, start: int, last: int) -> Iterator[Entry]:
         """The entries ``start`` to ``last``, all of which are in this stretch."""
-        mark = stretch.mark
-        path = pages.path(mark.segment)
-        offset, skip = mark.offset, mark.skip
+        point = span.point
+        path = pages.path(point.segment)
+        offset, skip = point.offset, point.skip
         index = start
         while True:
-            record = pages.record(mark.segment, offset, stretch.seed, index)
+            record = pages.record(point.segment, offset, span.seed, index)
             if record.type == RecordType.WRITES:
                 for row in _rows(path, record, skip, index):
                     if row[0] < index:

@@ -38,7 +38,7 @@ from .statefiles import decode_state, read_optional, write_state
 _log = get_logger("fencepost.storage")
 
 
-class Prospect(NamedTuple):
+class RecoveryPlan(NamedTuple):
     """The state from which a forced recovery would continue."""
 
     identity: Identity
@@ -89,7 +89,7 @@ def recovered_configuration(node_id: str, learners: Mapping[str, str], retired: 
     return Configuration((node_id,), learners=tuple(sorted(others)), retired=kept, addresses=addresses)
 
 
-def look(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0) -> Prospect:
+def preview_recovery(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0) -> RecoveryPlan:
     """Preview :func:`force_recovery` without locking or writing.
 
     Raises ConfigurationError for an ``incarnation`` that is not higher, DirectoryMismatch, StorageCorrupt,
@@ -111,7 +111,9 @@ def look(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation:
     raised = underway.incarnation if underway else incarnation or identity.incarnation + 1
     if underway is None and raised <= identity.incarnation:
         raise ConfigurationError(f"incarnation {raised} is not above that of the directory, {identity.incarnation}")
-    return Prospect(identity, raised, log.hard_state, commit_index, *last, configuration, resumed=underway is not None)
+    return RecoveryPlan(
+        identity, raised, log.hard_state, commit_index, *last, configuration, resumed=underway is not None
+    )
 
 
 def _superseded(log: Recovered, snapshot: Snapshot) -> bool:
@@ -134,16 +136,17 @@ def _configuration(identity: Identity, log: Recovered, snapshot: Snapshot | None
 
 def force_recovery(
     path: str | os.PathLike[str],
-    configure: Callable[[Prospect], Configuration],
+    configure: Callable[[RecoveryPlan], Configuration],
     *,
     incarnation: int = 0,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
-) -> Prospect:
+) -> RecoveryPlan:
     """Recover a stopped node's directory, and return the state from which it continues.
 
     ``configure`` returns the new configuration, and is not called when resuming. An ``incarnation`` of 0 means the next
-    one. Raises DirectoryLocked, StorageFull and the errors of :func:`look`; it is safe to retry after any of them.
+    one. Raises DirectoryLocked, StorageFull and the errors of :func:`preview_recovery`;
+    it is safe to retry after any of them.
     """
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk
@@ -159,10 +162,10 @@ def force_recovery(
         reserve_bytes=0,  # The node makes one at its next start.
     )
     try:
-        prospect = look(root, disk, incarnation=incarnation)
+        plan = preview_recovery(root, disk, incarnation=incarnation)
         underway = Recovering.read(disk, root)
         if underway is None:
-            underway = _begin(directory, prospect, configure(prospect))
+            underway = _begin(directory, plan, configure(plan))
         if identity.incarnation < underway.incarnation:
             _append(directory, underway.entry)
             write_state(disk, root / INSTANCES, INSTANCES, {})
@@ -173,15 +176,15 @@ def force_recovery(
     finally:
         directory.close()
     _log.info("recovery_forced", path=os.fspath(root), node=identity.node_id, incarnation=underway.incarnation)
-    return prospect
+    return plan
 
 
-def _begin(directory: DataDirectory, prospect: Prospect, configuration: Configuration) -> Recovering:
-    term = max(prospect.hard_state.term, prospect.last_term) + 1
-    time_ns = prospect.last_time_ns  # One machine's clock must not move cluster time.
+def _begin(directory: DataDirectory, plan: RecoveryPlan, configuration: Configuration) -> Recovering:
+    term = max(plan.hard_state.term, plan.last_term) + 1
+    time_ns = plan.last_time_ns  # One machine's clock must not move cluster time.
     data = encode_configuration(configuration)
-    entry = Entry(prospect.last_index + 1, term, int(EntryKind.CONFIGURATION), time_ns, data)
-    underway = Recovering(prospect.incarnation, entry)
+    entry = Entry(plan.last_index + 1, term, int(EntryKind.CONFIGURATION), time_ns, data)
+    underway = Recovering(plan.incarnation, entry)
     write_state(directory.disk, directory.path / RECOVERING, RECOVERING, underway.body())
     return underway
 

@@ -135,7 +135,7 @@ class DataDirectory:
                 _refuse_other(root, identity, cluster_id, node_id)
             instances = _read_instances(disk, root)
             reserve = Reserve(disk, root, reserve_bytes)
-            boot = reserve.spend(lambda: _raise_boot(disk, root))
+            boot = reserve.retry_if_full(lambda: _increment_boot(disk, root))
             reserve.make(_free_bytes(disk, root))
             return cls(
                 root,
@@ -172,13 +172,13 @@ class DataDirectory:
                 next_step=f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED",
             )
         instances = {**self._instances, node_id: instance_id}
-        self.reserve.spend(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))
+        self.reserve.retry_if_full(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))
         self._instances = instances
 
     def record_level(self, level: int) -> None:
         """Durably keep out versions that do not support this feature level. Raises StorageFull or StorageError."""
         identity = Identity(self.cluster_id, self.incarnation, self.node_id, self.instance_id, self.voters, level)
-        self.reserve.spend(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
+        self.reserve.retry_if_full(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
         self.level = level
 
     def close(self) -> None:
@@ -301,7 +301,7 @@ def read_boot(disk: Disk, root: Path) -> int:
     return boot
 
 
-def _raise_boot(disk: Disk, root: Path) -> int:
+def _increment_boot(disk: Disk, root: Path) -> int:
     clear_temporaries(disk, root)
     boot = read_boot(disk, root) + 1
     write_state(disk, root / BOOT, BOOT, {"boot": boot})

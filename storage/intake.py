@@ -11,7 +11,7 @@ from .snapshot_files import Draft
 from .volumes import VolumeFiles
 
 
-class Intake:
+class SnapshotReceiver:
     """Volumes go to their own files and the rest to ``draft``. Raises StorageError."""
 
     def __init__(self, draft: Draft, volumes: VolumeFiles) -> None:

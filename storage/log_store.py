@@ -22,7 +22,7 @@ from ..raft.core.errors import StorageError, StorageFull
 from ..raft.core.events import Persist
 from ..raft.logs import get_logger
 from ..raft.ports import Erasure
-from .admission import Admission
+from .admission import WriteOrder
 from .chain import Manifest, last_segment, remove_before, write_manifest
 from .disk import Disk
 from .entry_reader import EntryIndex, EntryReader
@@ -30,7 +30,7 @@ from .failures import disk_failure
 from .identity import DataDirectory
 from .records import RecordType
 from .recovery import ALL, LoadedLog, Recovered, Window, load_log
-from .room import DEFAULT_LOW_BYTES, Room
+from .room import DEFAULT_LOW_BYTES, DiskSpace
 from .segments import (
     DEFAULT_SEGMENT_BYTES,
     clear_temporaries,
@@ -38,7 +38,7 @@ from .segments import (
     segment_name,
 )
 from .spare import Spare
-from .standing import Standing
+from .standing import LogStateTracker
 from .tail import LogTail
 
 _log = get_logger("fencepost.storage")
@@ -89,7 +89,9 @@ class FileLogStore:
     when :meth:`step` and :meth:`seal` are called, so that a run can be repeated exactly.
     """
 
-    def __init__(self, tail: LogTail, standing: Standing, index: EntryIndex, reader: EntryReader, seal_after_s: float):
+    def __init__(
+        self, tail: LogTail, tracker: LogStateTracker, index: EntryIndex, reader: EntryReader, seal_after_s: float
+    ):
         """Made by :meth:`open`."""
         self._tail = tail
         self._seal_after_s = seal_after_s
@@ -106,13 +108,13 @@ class FileLogStore:
         self._syncs = 0
         self._written_bytes = 0
         # What the log is on disk; touched by the writer only.
-        self._standing = standing
+        self._tracker = tracker
         self._index = index
         self._collected: list[Persist] = []
         """What the record under way holds."""
         self._entry_reader = reader
         # What the log will be once the queue is empty; touched by append only.
-        self._admission = Admission(standing.state)
+        self._write_order = WriteOrder(tracker.state)
 
     @classmethod
     def open(
@@ -134,27 +136,27 @@ class FileLogStore:
         changed that the next attempt would miss.
         """
         disk, log_path = directory.disk, directory.log_path
-        _settle(disk, log_path)
+        _sync_before_recovery(disk, log_path)
         loaded = load_log(disk, log_path, bytes.fromhex(directory.instance_id), window)
         manifest = Manifest(loaded.manifest.first, loaded.header.number)
         if manifest != loaded.manifest:
-            directory.reserve.spend(lambda: write_manifest(disk, log_path, loaded.header.instance, manifest))
+            directory.reserve.retry_if_full(lambda: write_manifest(disk, log_path, loaded.header.instance, manifest))
         remove_before(disk, log_path, manifest.first)
         segment = open_segment(disk, loaded.path, loaded.header, loaded.end)
         spare = Spare(disk, log_path, segment_bytes)
         tail = LogTail(
             disk,
             segment,
-            loaded.standing,
-            loaded.where,
+            loaded.tracker,
+            loaded.entry_index,
             manifest.first,
             segment_bytes=segment_bytes,
             entropy=directory.entropy,
             spare=spare,
-            room=Room(disk, log_path, directory.reserve, spare, low_bytes=low_bytes, spare_bytes=segment_bytes),
+            space=DiskSpace(disk, log_path, directory.reserve, spare, low_bytes=low_bytes, spare_bytes=segment_bytes),
         )
-        reader = EntryReader(disk, log_path, loaded.where)
-        store = cls(tail, loaded.standing, loaded.where, reader, seal_after_s)
+        reader = EntryReader(disk, log_path, loaded.entry_index)
+        store = cls(tail, loaded.tracker, loaded.entry_index, reader, seal_after_s)
         try:
             store._make_ready(loaded)
         except BaseException:
@@ -213,7 +215,7 @@ class FileLogStore:
         """
         if self._closed:
             raise AssertionError("append after close")
-        self._admission.admit(write)
+        self._write_order.admit(write)
         if self._failure is None:
             self._queue.put(write)
 
@@ -244,7 +246,7 @@ class FileLogStore:
         self._tail.close()
 
     def status(self) -> StoreStatus:
-        tail, room = self._tail, self._tail.room
+        tail, space = self._tail, self._tail.space
         return StoreStatus(
             tail.segment.header.number,
             tail.segment.end,
@@ -252,9 +254,9 @@ class FileLogStore:
             self._written_bytes,
             self._failure,
             tail.first_segment,
-            room.free_bytes,
-            room.low,
-            room.reserve_held,
+            space.free_bytes,
+            space.low,
+            space.reserve_held,
         )
 
     # -- the caller's thread ------------------------------------------------------------------------
@@ -317,18 +319,18 @@ class FileLogStore:
         self._on_durable(sequence)
         self._ended = closing
         if not closing:
-            tail.look_ahead()
+            tail.housekeep()
 
     def _collect(self, write: Persist) -> tuple[list[bytes], int, bool]:
         """Everything that is queued, as the body of one record; its last sequence; whether to end."""
         pack, take = _encode, self._queue.get_nowait
         packed = pack(write)
-        self._standing.take(write)
+        self._tracker.take(write)
         pieces, self._collected = [packed], [write]
-        room = DRAIN_BYTES - len(packed)
+        budget = DRAIN_BYTES - len(packed)
         sequence = write.sequence
         closing = False
-        while room > 0:
+        while budget > 0:
             try:
                 following = take()
             except Empty:
@@ -337,10 +339,10 @@ class FileLogStore:
                 closing = True
                 break
             packed = pack(following)
-            self._standing.take(following)
+            self._tracker.take(following)
             pieces.append(packed)
             self._collected.append(following)
-            room -= len(packed)
+            budget -= len(packed)
             sequence = following.sequence
         pieces.insert(0, self._packer.pack_array_header(len(pieces)))
         if len(pieces) > PIECES_MAX:
@@ -348,12 +350,12 @@ class FileLogStore:
         return pieces, sequence, closing
 
     def _seal(self) -> None:
-        standing = self._standing
-        body = self._packer.pack((*standing.hard_state, standing.last_index, standing.commit_index))
+        tracker = self._tracker
+        body = self._packer.pack((*tracker.hard_state, tracker.last_index, tracker.commit_index))
         self._tail.append(RecordType.SEAL, body)
         self._sealed = True
         # It comes to rest: others may be filling the disk meanwhile, and nobody would look.
-        self._tail.room.look()
+        self._tail.space.measure()
 
     def _fail(self, error: StorageError) -> None:
         self._failure = error
@@ -376,7 +378,7 @@ class FileLogStore:
                 file=os.fspath(loaded.path),
                 offset=loaded.end,
                 bytes=loaded.recovered.torn_bytes,
-                next_index=self._standing.last_index + 1,
+                next_index=self._tracker.last_index + 1,
             )
         if tail.segment.header.state is None:
             # A version that knows no snapshots must not meet writes about them: it would call them
@@ -385,14 +387,14 @@ class FileLogStore:
         if loaded.raised:
             raised = Persist(0, loaded.recovered.hard_state, 0, [], 0)
             tail.append(RecordType.WRITES, self._packer.pack((raised,)))
-            self._standing.take(raised)
-            self._admission = Admission(self._standing.state)
+            self._tracker.take(raised)
+            self._write_order = WriteOrder(self._tracker.state)
         if loaded.raised or not loaded.sealed:
             self._seal()
-        tail.room.look()
+        tail.space.measure()
 
 
-def _settle(disk: Disk, log_path: Path) -> None:
+def _sync_before_recovery(disk: Disk, log_path: Path) -> None:
     """Make what is about to be read durable, or find out that it cannot be.
 
     A process that was killed leaves bytes and names that only the cache has; acting on them is

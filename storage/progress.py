@@ -21,7 +21,7 @@ class Progress:
         self._directory = directory
         self._segments = segments
         self._read = 0
-        self._told_at = time.monotonic()
+        self._logged_at = time.monotonic()
 
     def segment_read(self) -> None:
         self._read += 1
@@ -29,7 +29,7 @@ class Progress:
     def at(self, part: float, index: int) -> None:
         """``part`` of the segment, from 0 to 1, is done, and the log is read up to ``index``."""
         now = time.monotonic()
-        if now - self._told_at >= PROGRESS_EVERY_S:
-            self._told_at = now
+        if now - self._logged_at >= PROGRESS_EVERY_S:
+            self._logged_at = now
             percent = int(100 * (self._read + part) / self._segments)
             _log.info("log_recovering", path=os.fspath(self._directory), percent=percent, last_index=index)

@@ -16,12 +16,12 @@ from ..raft.core.entry import Entry, EntryKind, HardState
 from ..raft.core.log import OlderEntries, RaftLog
 from .chain import Manifest, last_segment, read_manifest
 from .disk import Disk
-from .entry_reader import EntryIndex, Mark
+from .entry_reader import EntryIndex, IndexPoint
 from .failures import corrupt, corrupt_file, disk_failure, format_unknown
 from .progress import Progress
 from .records import Record, RecordType, UnknownRecord, header_after, is_zero_from, record_at, torn_bytes
 from .segments import HEADER_BYTES, SegmentHeader, decode_segment_header, segment_name
-from .standing import EMPTY, LogState, Standing
+from .standing import EMPTY, LogState, LogStateTracker
 
 
 class Window(NamedTuple):
@@ -80,9 +80,9 @@ class LoadedLog(NamedTuple):
     raised: bool
     """``recovered.hard_state`` was raised because the entries have a higher term."""
     manifest: Manifest
-    standing: Standing
+    tracker: LogStateTracker
     """The state from which the writer continues."""
-    where: EntryIndex
+    entry_index: EntryIndex
     """The location of entries in the segments."""
 
 
@@ -95,8 +95,8 @@ class Replay:
 
     def __init__(self, state: LogState = EMPTY, number: int = 1, window: Window = ALL) -> None:
         self.log = RaftLog([], state.last_index, state.last_term)
-        self.where = EntryIndex()
-        self.standing = Standing(state, number)
+        self.entry_index = EntryIndex()
+        self.tracker = LogStateTracker(state, number)
         self.sealed = True
         self._window = window
         self._configurations: list[Entry] = []
@@ -109,15 +109,15 @@ class Replay:
 
     @property
     def next_index(self) -> int:
-        return self.standing.last_index + 1
+        return self.tracker.last_index + 1
 
     def enter(self, path: Path, header: SegmentHeader) -> None:
         """Continue in the next segment. Raises StorageCorrupt if its header does not match the log so far."""
-        here = self.standing.state
+        here = self.tracker.state
         if header.state not in (None, here):
             what = f"it starts at log state {header.state}, but the previous segment ends at {here}"
             raise corrupt(path, 0, self.next_index, what)
-        self.standing.begin_segment(header.number, can_start=header.state is not None)
+        self.tracker.begin_segment(header.number, can_start=header.state is not None)
 
     def apply(self, path: Path, record: Record) -> None:
         """Replay one record. Raises StorageCorrupt with its location."""
@@ -128,7 +128,7 @@ class Replay:
                 self._seal(body)
             else:
                 for skip, write in enumerate(_tuple(body)):
-                    self._write(write, Mark(self.next_index, self.standing.number, record.offset, skip))
+                    self._write(write, IndexPoint(self.next_index, self.tracker.number, record.offset, skip))
                 self._leave_on_disk()
         except _Invalid as error:
             raise corrupt(path, record.offset, self.next_index, str(error)) from error
@@ -137,25 +137,25 @@ class Replay:
 
     def _seal(self, body: Any) -> None:
         term, voted_for, last_index, commit_index = _tuple(body)
-        standing = self.standing
-        here = (*standing.hard_state, standing.last_index, standing.commit_index)
+        tracker = self.tracker
+        here = (*tracker.hard_state, tracker.last_index, tracker.commit_index)
         if here != (term, voted_for, last_index, commit_index):
             raise _Invalid(f"the log was sealed as {body} (term, vote, last index, commit index) and now reads {here}")
         self.sealed = True
 
     def _leave_on_disk(self) -> None:
         window = self._window
-        gone = self.log.shed(self.standing.commit_index, window.entries, window.payload_bytes)
+        gone = self.log.shed(self.tracker.commit_index, window.entries, window.payload_bytes)
         if gone:
             self._configurations += [entry for entry in gone if entry.kind == EntryKind.CONFIGURATION]
             self._sizes.append((gone[-1].index, sum([len(entry.data) for entry in gone])))
 
-    def _write(self, write: Any, mark: Mark) -> None:
+    def _write(self, write: Any, point: IndexPoint) -> None:
         _, hard_state, truncate_from, rows, commit_index, *rest = _tuple(write)
         # Version 1 knew no snapshots, and its writes end here.
         reset, compact_to = rest or (None, 0)
         self.sealed = False
-        standing = self.standing
+        tracker = self.tracker
         if _number(truncate_from):
             self._truncate(truncate_from)
         if reset is not None:
@@ -164,53 +164,51 @@ class Replay:
             self._hard_state(hard_state)
         self._append(_tuple(rows))
         first = rows[0][0] if rows else 0
-        self.where.note(mark._replace(first=first), truncate_from, 0 if reset is None else reset[0])
-        if _number(commit_index) > standing.last_index:
-            raise _Invalid(f"index {commit_index} was known to be committed and the log ends at {standing.last_index}")
-        standing.commit_index = max(standing.commit_index, commit_index)
-        if _number(compact_to) > standing.commit_index:
-            raise _Invalid(
-                f"entries up to {compact_to} were compacted, but the commit index is {standing.commit_index}"
-            )
+        self.entry_index.note(point._replace(first=first), truncate_from, 0 if reset is None else reset[0])
+        if _number(commit_index) > tracker.last_index:
+            raise _Invalid(f"index {commit_index} was known to be committed and the log ends at {tracker.last_index}")
+        tracker.commit_index = max(tracker.commit_index, commit_index)
+        if _number(compact_to) > tracker.commit_index:
+            raise _Invalid(f"entries up to {compact_to} were compacted, but the commit index is {tracker.commit_index}")
         if compact_to:
-            standing.compact(compact_to)
+            tracker.compact(compact_to)
 
     def _hard_state(self, hard_state: Any) -> None:
         term, voted_for = _tuple(hard_state)
         if not isinstance(voted_for, str):
             raise _Invalid("a vote that is not a string")
-        was = self.standing.hard_state
+        was = self.tracker.hard_state
         if _number(term) < was.term:
             raise _Invalid(f"the term goes back from {was.term} to {term}")
         if term == was.term and was.voted_for and voted_for != was.voted_for:
             raise _Invalid(f"the vote of term {term} changes from {was.voted_for!r} to {voted_for!r}")
-        self.standing.hard_state = HardState(term, voted_for)
+        self.tracker.hard_state = HardState(term, voted_for)
 
     def _truncate(self, truncate_from: int) -> None:
-        standing = self.standing
-        if truncate_from <= standing.commit_index:
-            raise _Invalid(f"it deletes from index {truncate_from}, which is committed (up to {standing.commit_index})")
+        tracker = self.tracker
+        if truncate_from <= tracker.commit_index:
+            raise _Invalid(f"it deletes from index {truncate_from}, which is committed (up to {tracker.commit_index})")
         if truncate_from > self.next_index:
-            raise _Invalid(f"it deletes from index {truncate_from} and the log ends at {standing.last_index}")
-        if truncate_from <= standing.previous_index:
-            raise _Invalid(f"it deletes from index {truncate_from} and the log starts after {standing.previous_index}")
+            raise _Invalid(f"it deletes from index {truncate_from} and the log ends at {tracker.last_index}")
+        if truncate_from <= tracker.previous_index:
+            raise _Invalid(f"it deletes from index {truncate_from} and the log starts after {tracker.previous_index}")
         self.log.truncate_from(truncate_from)
-        standing.truncate(truncate_from)
+        tracker.truncate(truncate_from)
 
     def _reset(self, reset: Any) -> None:
         last_index, last_term, *_ = _tuple(reset)
-        if _number(last_index) < self.standing.commit_index:
-            raise _Invalid(f"it resets to index {last_index}, but the commit index is {self.standing.commit_index}")
+        if _number(last_index) < self.tracker.commit_index:
+            raise _Invalid(f"it resets to index {last_index}, but the commit index is {self.tracker.commit_index}")
         self.log.reset(last_index, _number(last_term), 0)
         self._configurations, self._sizes = [], []
-        self.standing.reset(last_index, last_term)
+        self.tracker.reset(last_index, last_term)
 
     def _append(self, rows: tuple[Any, ...]) -> None:
         if not rows:
             return
         made: list[Entry] = []
-        index = self.standing.last_index
-        term = self.standing.last_term
+        index = self.tracker.last_index
+        term = self.tracker.last_term
         make = Entry._make
         for row in rows:
             entry = make(row)
@@ -230,17 +228,17 @@ class Replay:
             term = entry.term
             made.append(entry)
         self.log.append(made)
-        self.standing.append(made)
+        self.tracker.append(made)
 
     def recovered(self, torn_bytes: int) -> Recovered:
-        log, standing = self.log, self.standing
+        log, tracker = self.log, self.tracker
         return Recovered(
             self.start_state(),
             self.entries,
-            standing.commit_index,
+            tracker.commit_index,
             torn_bytes,
-            standing.previous_index,
-            standing.previous_term,
+            tracker.previous_index,
+            tracker.previous_term,
             log.older(self._configurations, self._sizes),
         )
 
@@ -250,9 +248,9 @@ class Replay:
         A term is saved before its entries, so a lower saved term should not occur. If it does, the vote in the log's
         last term is unknown, and only the next term is safe.
         """
-        last_term = self.standing.last_term
-        if self.standing.hard_state.term >= last_term:
-            return self.standing.hard_state
+        last_term = self.tracker.last_term
+        if self.tracker.hard_state.term >= last_term:
+            return self.tracker.hard_state
         return HardState(last_term + 1, "")
 
 
@@ -286,27 +284,29 @@ def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL)
         index = replay.next_index if replay else int(number == 1)
         data = _read(disk, path, index)
         header = decode_segment_header(path, data, index)
-        _check_place(path, header, number, instance, index)
+        _check_identity(path, header, number, instance, index)
         if replay is None:
             replay = _begin(path, header, window)
         else:
-            _check_joint(path, header, previous_end, index)
+            _check_continuity(path, header, previous_end, index)
             replay.enter(path, header)
-        replay.where.begin_segment(number, header.seed)
+        replay.entry_index.begin_segment(number, header.seed)
         previous_end, torn = _load_segment(path, data, header, replay, progress, is_last=number == last)
         progress.segment_read()
     assert replay is not None
-    standing = replay.standing
+    tracker = replay.tracker
     if last > manifest.last and previous_end > HEADER_BYTES and read_manifest(disk, directory, instance).last < last:
         raise corrupt(path, HEADER_BYTES, replay.next_index, "the segment is not in the manifest")
-    if standing.commit_index < standing.previous_index:
+    if tracker.commit_index < tracker.previous_index:
         # Segments are trimmed only once their entries are durably committed.
-        what = f"it starts after index {standing.previous_index}, with {standing.commit_index} the last known committed"
+        what = f"it starts after index {tracker.previous_index}, with {tracker.commit_index} the last known committed"
         raise corrupt(path, previous_end, replay.next_index, what)
     recovered = replay.recovered(torn)
-    raised = recovered.hard_state != standing.hard_state
-    where = replay.where
-    return LoadedLog(recovered, path, header, previous_end, len(data), replay.sealed, raised, manifest, standing, where)
+    raised = recovered.hard_state != tracker.hard_state
+    entry_index = replay.entry_index
+    return LoadedLog(
+        recovered, path, header, previous_end, len(data), replay.sealed, raised, manifest, tracker, entry_index
+    )
 
 
 def _begin(path: Path, header: SegmentHeader, window: Window) -> Replay:
@@ -340,14 +340,14 @@ def _read(disk: Disk, path: Path, index: int) -> bytes:
         raise disk_failure(error, "reading", path) from error
 
 
-def _check_place(path: Path, header: SegmentHeader, number: int, instance: bytes, index: int) -> None:
+def _check_identity(path: Path, header: SegmentHeader, number: int, instance: bytes, index: int) -> None:
     if header.number != number:
         raise corrupt(path, 0, index, f"it is segment {header.number} but is named {number}")
     if header.instance != instance:
         raise corrupt(path, 0, index, "it belongs to another data directory")
 
 
-def _check_joint(path: Path, header: SegmentHeader, previous_end: int, index: int) -> None:
+def _check_continuity(path: Path, header: SegmentHeader, previous_end: int, index: int) -> None:
     if header.previous_end != previous_end:
         what = f"the segment before it ends at {previous_end} and ended at {header.previous_end} when this one began"
         raise corrupt(path.with_name(segment_name(header.number - 1)), previous_end, index, what)
@@ -363,16 +363,16 @@ def _load_segment(
         while (record := record_at(data, seed, offset)) is not None:
             replay.apply(path, record)
             offset = record.end
-            progress.at(offset / len(data), replay.standing.last_index)
+            progress.at(offset / len(data), replay.tracker.last_index)
     except UnknownRecord as error:
         raise format_unknown(path, f"{error} at offset {offset}") from error
     if is_zero_from(data, offset):
         return offset, 0
-    _judge_damage(path, data, seed, offset, replay.next_index, is_last=is_last)
+    _require_torn_tail(path, data, seed, offset, replay.next_index, is_last=is_last)
     return offset, torn_bytes(data, seed, offset)
 
 
-def _judge_damage(path: Path, data: bytes, seed: int, offset: int, index: int, *, is_last: bool) -> None:
+def _require_torn_tail(path: Path, data: bytes, seed: int, offset: int, index: int, *, is_last: bool) -> None:
     """Raise StorageCorrupt unless what is at ``offset`` can be a torn write."""
     if not is_last:
         raise corrupt(path, offset, index, "there is no intact record, and a later segment exists")

@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 
 RESERVE = "reserve"
 RESERVE_BYTES = 4 << 20
-PLENTY = 4
+FREE_SPACE_FACTOR = 4
 """The reserve is created only if this multiple of its size is free."""
 
 
@@ -55,7 +55,7 @@ class Reserve:
         Raises StorageError, but not StorageFull.
         """
         with self._lock:
-            if self._held or not self._size or free_bytes < PLENTY * self._size:
+            if self._held or not self._size or free_bytes < FREE_SPACE_FACTOR * self._size:
                 return False
             try:
                 self._write()
@@ -98,7 +98,7 @@ class Reserve:
         )
         return True
 
-    def spend(self, act: Callable[[], _T]) -> _T:
+    def retry_if_full(self, act: Callable[[], _T]) -> _T:
         """Call ``act``, which must be safe to repeat. On StorageFull, release the reserve and retry once."""
         try:
             return act()

@@ -43,7 +43,7 @@ from .formatting import (
     names_in,
 )
 from .identity import make_root, take_lock
-from .intake import Intake
+from .intake import SnapshotReceiver
 from .snapshot_files import Draft
 from .snapshots import verified, verify
 from .statefiles import TEMPORARY
@@ -170,10 +170,10 @@ def _write_snapshot(
     read_state: Callable[[Iterator[bytes]], object],
 ) -> None:
     draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, identity.owner)
-    intake = Intake(draft, VolumeFiles(disk, root / SNAPSHOTS))
+    receiver = SnapshotReceiver(draft, VolumeFiles(disk, root / SNAPSHOTS))
     for part in backup_contents(disk, file):  # Verifies the checksum.
-        intake.append(part)
-    if not intake.complete:
+        receiver.append(part)
+    if not receiver.complete:
         raise damaged(file.path, "its contents do not match its header")
     written = draft.publish()
     # Read the copy back: the disk may have corrupted it.

@@ -17,11 +17,11 @@ _log = get_logger("fencepost.storage")
 _T = TypeVar("_T")
 
 DEFAULT_LOW_BYTES = 512 << 20
-LOOK_EVERY_BYTES = 1 << 20
+MEASURE_EVERY_BYTES = 1 << 20
 """Free space is checked after this many log bytes, and when the log goes idle."""
 
 
-class Room:
+class DiskSpace:
     """Used by the writer thread. Any thread may read the latest measurement."""
 
     def __init__(
@@ -46,10 +46,10 @@ class Room:
     def wrote(self, size: int) -> None:
         """Count ``size`` bytes written to the log. Raises StorageError, but not StorageFull."""
         self._written += size
-        if self._written >= LOOK_EVERY_BYTES:
-            self.look()
+        if self._written >= MEASURE_EVERY_BYTES:
+            self.measure()
 
-    def look(self) -> None:
+    def measure(self) -> None:
         """Measure free space, log a change of state, and recreate the reserve if possible.
 
         Raises StorageError, but not StorageFull.
@@ -64,12 +64,12 @@ class Room:
         low = free < self._low_bytes * (5 if self.low else 4) // 4
         if low != self.low:
             self.low = low
-            self._tell(free)
+            self._log_change(free)
         self._spare.allowed = not low and free >= 2 * self._spare_bytes
         if self._reserve.make(free):
             _log.info("reserve_made", path=os.fspath(self._directory.parent))
 
-    def _tell(self, free: int) -> None:
+    def _log_change(self, free: int) -> None:
         place = os.fspath(self._directory)
         if self.low:
             _log.warning(
@@ -82,15 +82,15 @@ class Room:
         else:
             _log.info("disk_ample", path=place, free_bytes=free)
 
-    def make(self) -> bool:
+    def free_some(self) -> bool:
         """Release the spare segment, or else the reserve. Returns whether anything was freed."""
         return self._spare.give_up() or self._reserve.give_up()
 
-    def spend(self, act: Callable[[], _T]) -> _T:
+    def retry_if_full(self, act: Callable[[], _T]) -> _T:
         """Call ``act``, which must be safe to repeat. Retries on StorageFull while space can be freed."""
         while True:
             try:
                 return act()
             except StorageFull:
-                if not self.make():
+                if not self.free_some():
                     raise

@@ -74,7 +74,7 @@ def snapshot_name(label: Snapshot) -> str:
     return f"{label.last_index:016d}-{label.last_term:016d}{SUFFIX}"
 
 
-def snapshot_place(name: str) -> tuple[int, int] | None:
+def parse_snapshot_name(name: str) -> tuple[int, int] | None:
     """Last index and last term in a snapshot's name; None if it is not one."""
     index, dash, term = name.removesuffix(SUFFIX).partition("-")
     if not (name.endswith(SUFFIX) and dash and len(index) >= 16 and len(term) >= 16):
@@ -163,7 +163,7 @@ def _decode_header(path: Path, data: bytes, length: int, owner: Owner) -> Snapsh
     except UnknownEntry as error:
         raise format_unknown(path, error.message) from error
     label = Snapshot(index, term, time_ns, configuration, configured_at, size, checksum)
-    if snapshot_place(path.name) != (index, term):
+    if parse_snapshot_name(path.name) != (index, term):
         raise corrupt_file(path, f"it is of index {index}, term {term} but has another file name")
     return SnapshotFile(path, label, length)
 

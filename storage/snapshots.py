@@ -24,10 +24,10 @@ from .disk import Disk
 from .failures import corrupt_file, disk_failure
 from .formatting import is_directory, names_in
 from .identity import DataDirectory
-from .intake import Intake
+from .intake import SnapshotReceiver
 from .recovery import Recovered
 from .segments import clear_temporaries
-from .snapshot_files import Draft, Owner, SnapshotFile, read_header, read_part, snapshot_place
+from .snapshot_files import Draft, Owner, SnapshotFile, parse_snapshot_name, read_header, read_part
 from .statefiles import TEMPORARY
 from .volumes import VolumeFiles
 
@@ -64,7 +64,7 @@ class FileSnapshotStore:
         # By label, what can be read: what this process found or made, and did not delete.
         self._files = {} if newest is None else {newest.label: newest}
         self._volumes = VolumeFiles(disk, folder, () if newest is None else newest.volumes)
-        self._receiving: Intake | None = None
+        self._receiving: SnapshotReceiver | None = None
         self._failure: StorageError | None = None
 
     @classmethod
@@ -113,7 +113,7 @@ class FileSnapshotStore:
         if self._receiving is not None and self._receiving.draft.label.last_index < index:
             self._forget_receiving()
         newest = self._newest
-        with self._final():
+        with self._latching_failures():
             kept = {name for place, name in self._names() if place[0] >= index}
             return self._keep_only(kept if newest is None else kept | {newest.path.name})
 
@@ -146,28 +146,28 @@ class FileSnapshotStore:
         """See the port. A full disk forgets what was under way."""
         if offset == 0:
             self._forget_receiving()
-            self._receiving = Intake(self._begin(RECEIVING, snapshot), self._volumes)
-        intake = self._receiving
-        if intake is None or intake.draft.label != snapshot:
+            self._receiving = SnapshotReceiver(self._begin(RECEIVING, snapshot), self._volumes)
+        receiver = self._receiving
+        if receiver is None or receiver.draft.label != snapshot:
             return 0
         # More than was announced is not stored: it would fill the disk on the word of a peer.
-        if offset == intake.offset and offset + len(data) <= snapshot.size_bytes:
+        if offset == receiver.offset and offset + len(data) <= snapshot.size_bytes:
             try:
-                with self._final():
-                    intake.append(data)
+                with self._latching_failures():
+                    receiver.append(data)
             except StorageError as error:
                 self._forget_receiving()
                 if isinstance(error, StorageFull):  # The log needs the space more.
                     self._prune_volumes()
                 raise
-        return intake.offset
+        return receiver.offset
 
     def finish(self, snapshot: Snapshot) -> bool:
-        intake = self._receiving
-        if intake is None or intake.draft.label != snapshot:
+        receiver = self._receiving
+        if receiver is None or receiver.draft.label != snapshot:
             return False
-        self._receiving, draft = None, intake.draft
-        if not intake.complete or draft.checksum != snapshot.checksum:
+        self._receiving, draft = None, receiver.draft
+        if not receiver.complete or draft.checksum != snapshot.checksum:
             draft.discard()
             return False
         try:
@@ -180,7 +180,7 @@ class FileSnapshotStore:
     # -- inside -------------------------------------------------------------------------------------
 
     @contextmanager
-    def _final(self) -> Iterator[None]:
+    def _latching_failures(self) -> Iterator[None]:
         """What is done to the disk in here fails for good (S12), unless the disk is full."""
         if self._failure is not None:
             raise self._failure
@@ -194,15 +194,15 @@ class FileSnapshotStore:
             raise
 
     def _begin(self, name: str, label: Snapshot) -> Draft:
-        with self._final():
+        with self._latching_failures():
             return Draft(self._disk, self._folder / name, label, self._owner)
 
     def _append(self, draft: Draft, data: bytes) -> None:
-        with self._final():
+        with self._latching_failures():
             draft.append(data)
 
     def _keep(self, volume: Volume) -> VolumeName:
-        with self._final():
+        with self._latching_failures():
             if not self._volumes.has(volume.name):
                 self._volumes.write(volume.name, volume.read(0, volume.name.size))
         return self._volumes.attach(volume).name
@@ -214,7 +214,7 @@ class FileSnapshotStore:
         return file
 
     def _publish(self, draft: Draft) -> Snapshot:
-        with self._final():
+        with self._latching_failures():
             file = draft.publish()
             # One of the same index and term had the same name, and is gone.
             self._files = {label: kept for label, kept in self._files.items() if kept.path != file.path}
@@ -230,7 +230,9 @@ class FileSnapshotStore:
 
     def _names(self) -> list[tuple[tuple[int, int], str]]:
         """The index and term, and the name, of each snapshot file, oldest first."""
-        return sorted((place, name) for name in names_in(self._disk, self._folder) if (place := snapshot_place(name)))
+        return sorted(
+            (place, name) for name in names_in(self._disk, self._folder) if (place := parse_snapshot_name(name))
+        )
 
     def _keep_only(self, kept: set[str]) -> bool:
         gone = [name for _, name in self._names() if name not in kept]
@@ -245,7 +247,7 @@ class FileSnapshotStore:
         return self._prune_volumes()
 
     def _prune_volumes(self) -> bool:
-        kept = set(filter(snapshot_place, names_in(self._disk, self._folder)))
+        kept = set(filter(parse_snapshot_name, names_in(self._disk, self._folder)))
         referenced = {name for file in self._files.values() for name in file.volumes}
         for name in sorted(kept - {file.path.name for file in self._files.values()}):
             with suppress(StorageError, FileNotFoundError):  # From before the last start: nothing depends on it.
@@ -255,9 +257,9 @@ class FileSnapshotStore:
         return self._volumes.prune(referenced)
 
     def _forget_receiving(self) -> None:
-        intake, self._receiving = self._receiving, None
-        if intake is not None:
-            intake.draft.discard()
+        receiver, self._receiving = self._receiving, None
+        if receiver is not None:
+            receiver.draft.discard()
 
 
 # -- reading, for the store and for others ------------------------------------------------------------
@@ -265,7 +267,7 @@ class FileSnapshotStore:
 
 def find_newest(disk: Disk, folder: Path, owner: Owner) -> SnapshotFile | None:
     """The newest snapshot in a folder, by its name; its header is verified, its contents are not."""
-    names = [(place, name) for name in names_in(disk, folder) if (place := snapshot_place(name))]
+    names = [(place, name) for name in names_in(disk, folder) if (place := parse_snapshot_name(name))]
     if not names:
         return None
     _, name = max(names)

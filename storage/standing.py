@@ -40,7 +40,7 @@ class Start(NamedTuple):
     """The last index before it."""
 
 
-class Standing:
+class LogStateTracker:
     """The state of a log after its latest write. The caller validates writes."""
 
     __slots__ = (

@@ -11,10 +11,10 @@ from .chain import Manifest, roll, trim
 from .disk import Disk
 from .entry_reader import EntryIndex
 from .records import RecordType
-from .room import Room
+from .room import DiskSpace
 from .segments import ActiveSegment
 from .spare import Spare
-from .standing import Standing
+from .standing import LogStateTracker
 
 ROLL_FRACTION = 8
 """A segment that holds compacted entries ends early, once it is this part of its full size: a log whose
@@ -30,27 +30,27 @@ class LogTail:
         self,
         disk: Disk,
         segment: ActiveSegment,
-        standing: Standing,
+        tracker: LogStateTracker,
         index: EntryIndex,
         first_segment: int,
         *,
         segment_bytes: int,
         entropy: Callable[[int], bytes],
         spare: Spare,
-        room: Room,
+        space: DiskSpace,
     ) -> None:
         self.segment = segment
         self.first_segment = first_segment
-        self.room = room
+        self.space = space
         self._disk = disk
-        self._standing = standing
+        self._tracker = tracker
         self._index = index
         self._segment_bytes = segment_bytes
         self._entropy = entropy
         self._spare = spare
         self._mean_bytes = 0
         """A moving average of the record size."""
-        self._unlooked_bytes = 0
+        self._uncounted_bytes = 0
         """Appended since the room was last told."""
         self.erase_through = 0
         """No file should hold the entries up to this index. Set by any thread."""
@@ -68,49 +68,49 @@ class LogTail:
         while True:
             try:
                 segment.append(kind, *body)
-                self._unlooked_bytes += segment.end - offset
+                self._uncounted_bytes += segment.end - offset
                 return offset
             except StorageFull:
                 # A *write* that found no room has lost nothing, and its half record is cut away (S11). A
                 # sync that did may have lost anything (S12).
-                if not (segment.refused and self.room.make()):
+                if not (segment.refused and self.space.free_some()):
                     raise
 
-    def look_ahead(self) -> None:
+    def housekeep(self) -> None:
         """What later writes would have to wait for, done while nobody waits for this one.
 
         What was compacted is given up here: the write that said so is durable (S14).
         """
-        standing = self._standing
-        freed, standing.freed = standing.freed, False
+        tracker = self._tracker
+        freed, tracker.freed = tracker.freed, False
         if freed:
             # Before a roll too: where space is short, what is given up makes some.
             self._trim()
         if self.segment.end >= self._segment_bytes or (
-            freed and standing.holds_freed() and self.segment.end >= self._segment_bytes // ROLL_FRACTION
+            freed and tracker.holds_freed() and self.segment.end >= self._segment_bytes // ROLL_FRACTION
         ):
             self.roll()
             if freed:
                 self._trim()
         if self.erasure != (index := self.erase_through, Erasure(done=True)):
             self.erasure = (index, self._erase(index))
-        written, self._unlooked_bytes = self._unlooked_bytes, 0
+        written, self._uncounted_bytes = self._uncounted_bytes, 0
         self._mean_bytes += (written - self._mean_bytes) // 32
         preallocate = self._mean_bytes < PREALLOCATE_BELOW_BYTES
         if preallocate:
             self.segment.write_ahead(self._segment_bytes)
-        self.room.wrote(written)
+        self.space.wrote(written)
         if preallocate:
             self._spare.prepare(self.segment.end)
 
     def _erase(self, index: int) -> Erasure:
         """Only whole segments are deleted, so the one in use ends if it holds such entries."""
-        if self._standing.last_index < index:
+        if self._tracker.last_index < index:
             return Erasure(done=False)  # The write that resets the log to a received snapshot is still to come.
-        if self._standing.start_after(index) is None:
+        if self._tracker.start_after(index) is None:
             self.roll()
             self._trim()
-        start = self._standing.start_after(index)
+        start = self._tracker.start_after(index)
         assert start is not None
         if start.number > self.first_segment:
             return Erasure(done=False, compact_to=start.last_index)
@@ -121,19 +121,19 @@ class LogTail:
 
     def roll(self) -> None:
         self.segment = segment = roll(
-            self._disk, self.segment, self._spare, self._entropy, self._standing.state, self.first_segment, self.room
+            self._disk, self.segment, self._spare, self._entropy, self._tracker.state, self.first_segment, self.space
         )
-        self._standing.begin_segment(segment.header.number)
+        self._tracker.begin_segment(segment.header.number)
         self._index.begin_segment(segment.header.number, segment.header.seed)
 
     def _trim(self) -> None:
-        first = self._standing.first_needed()
+        first = self._tracker.first_needed()
         if first <= self.first_segment:
             return
         header = self.segment.header
         # First, so that whoever does not find a segment, or finds another in its file, knows why.
         self._index.drop_before(first)
-        trim(self._disk, self.directory, header.instance, Manifest(first, header.number), self._spare, self.room)
+        trim(self._disk, self.directory, header.instance, Manifest(first, header.number), self._spare, self.space)
         self.first_segment = first
 
     def close(self) -> None:

@@ -13,7 +13,7 @@ import click
 from ...raft.api.members import Membership
 from ...raft.api.method import to_wire
 from ...raft.core.configuration import Configuration
-from ...storage.forcing import Prospect, force_recovery, look, recovered_configuration
+from ...storage.forcing import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
 from ...storage.formatting import IDENTITY
 from ..app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..offline import MEMBERS, members_text, surviving_outbox
@@ -57,10 +57,10 @@ def recover(
         )
     members = {} if nodes is None else parse_nodes(nodes)
 
-    def configure(found: Prospect) -> Configuration:
+    def configure(found: RecoveryPlan) -> Configuration:
         return recovered_configuration(found.identity.node_id, members, found.configuration.retired)
 
-    prospect = look(data_dir, incarnation=incarnation or 0)
+    prospect = preview_recovery(data_dir, incarnation=incarnation or 0)
     configuration = configure(prospect)
     inherited = restore_warnings(surviving_outbox(data_dir, prospect.last_index))
     warnings = consequences(prospect) + ([] if prospect.resumed else inherited.lines)
@@ -109,7 +109,7 @@ def recover(
     session.render.show("ClusterRecover", body, columns, footer=footer)
 
 
-def consequences(prospect: Prospect) -> list[str]:
+def consequences(prospect: RecoveryPlan) -> list[str]:
     """The warnings shown before a recovery."""
     node, before = prospect.identity.node_id, prospect.configuration
     if prospect.resumed:

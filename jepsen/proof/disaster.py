@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
 from ...storage.backup_files import BackupDraft, BackupFile, BackupLabel
-from ...storage.forcing import Prospect, force_recovery, recovered_configuration
+from ...storage.forcing import RecoveryPlan, force_recovery, recovered_configuration
 from ...storage.restoring import restore_directory, restored_configuration
 from ..invariants.reference import Replay
 from ..sim.disk import SimDisk
@@ -100,7 +100,7 @@ def keep_disk(stage: Stage, name: str) -> Callable[[World], Recovery]:
 
 
 def _force(name: str, disk: SimDisk, learners: list[str], world: World) -> Recovery:
-    def configure(prospect: Prospect) -> Configuration:
+    def configure(prospect: RecoveryPlan) -> Configuration:
         addresses = {each: peer_address(each) for each in (name, *learners)}
         return recovered_configuration(name, addresses, prospect.configuration.retired)
 

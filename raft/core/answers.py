@@ -5,7 +5,7 @@ from __future__ import annotations
 from .commitment import advance_commit_index
 from .events import LostEntries, Role
 from .install_snapshot import chunk_answered, send_chunk
-from .membership import configuration_committed, let_go
+from .membership import configuration_committed, drop_removed_peers
 from .messages import AppendEntriesResponse, InstallSnapshotResponse
 from .progress import Progress
 from .read_index import confirm_reads
@@ -39,7 +39,7 @@ def handle_append_entries_response(state: RaftState, source: str, message: Appen
     if message.success:
         _matches(state, source, progress, message.match_index)
         return
-    if progress.has_lost(message.match_index, message.sent_at):
+    if progress.detect_loss(message.match_index, message.sent_at):
         state.out.lost_entries.append(LostEntries(source, message.match_index, message.hint_index))
     if progress.lost_index:
         return
@@ -63,7 +63,7 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
     """The follower's log matches up to ``match_index``, durably."""
     if match_index > state.log.last_index:
         return  # Not of this leader's log; nothing of it can be believed.
-    if progress.lost_index and progress.is_lost(match_index, state.log.previous_index):
+    if progress.lost_index and progress.still_missing(match_index, state.log.previous_index):
         return
     if progress.acknowledged(match_index):
         progress.matched_at = state.now
@@ -75,7 +75,7 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
     if state.transfer is not None:
         drive_transfer(state)
     if state.departing:
-        let_go(state)
+        drop_removed_peers(state)
 
 
 def committed_more(state: RaftState) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .install_snapshot import send_chunk
-from .membership import configuration_committed, let_go
+from .membership import configuration_committed, drop_removed_peers
 from .progress import Progress, ProgressState
 from .replication import send_heartbeat
 from .state import RaftState
@@ -21,7 +21,7 @@ def leader_tick(state: RaftState) -> None:
         if state.configuration.is_joint:
             configuration_committed(state)
         if state.departing:
-            let_go(state)
+            drop_removed_peers(state)
         for peer, progress in state.progress.items():
             if state.now - progress.sent_at >= interval // 2:
                 # It is the probe, too: a follower that is away costs heartbeats, not entries.

@@ -25,7 +25,7 @@ from .progress import Progress
 from .quorum import quorum_value
 from .replication import broadcast_append, send_heartbeat
 from .state import RaftState
-from .transfer import hand_on
+from .transfer import transfer_before_removal
 
 
 def handle_change_configuration(state: RaftState, event: ChangeConfiguration) -> None:
@@ -142,11 +142,11 @@ def configuration_committed(state: RaftState) -> None:
         for peer, progress in state.progress.items():
             send_heartbeat(state, peer, progress)  # The others hear first that the change is committed.
         if state.options.hand_on_removal:
-            hand_on(state)
+            transfer_before_removal(state)
         state.become_follower(state.current_term, "", "removed from the configuration")
 
 
-def let_go(state: RaftState) -> None:
+def drop_removed_peers(state: RaftState) -> None:
     """Forget removed members that have been told, or that have long been away."""
     for peer, index in list(state.departing.items()):
         progress = state.progress[peer]

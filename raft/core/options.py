@@ -102,6 +102,6 @@ class Options:
         if self.lease_reads and not self.check_quorum:
             raise ConfigurationError("lease_reads needs check_quorum")
 
-    def at_the_fastest(self, interval: int) -> int:
+    def shortened_for_drift(self, interval: int) -> int:
         """A duration on this node's clock within which ``interval`` cannot have elapsed on any other's."""
         return interval * (1_000_000 - self.clock_drift_ppm) // 1_000_000

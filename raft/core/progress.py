@@ -28,7 +28,7 @@ class Progress:
     """When that became known, nanoseconds."""
     lost_index: int = 0
     """``match_index`` before the follower was found to have lost entries; otherwise 0."""
-    asked: tuple[int, int] = (0, 0)
+    loss_probe: tuple[int, int] = (0, 0)
     """(index, send time) of the newest message whose rejection would prove that acknowledged entries were lost."""
     state: ProgressState = ProgressState.PROBE
     probe_sent: bool = False
@@ -111,19 +111,19 @@ class Progress:
         self.state = ProgressState.REPLICATE
         return news
 
-    def sent_behind(self, index: int, now: int) -> None:
+    def note_probe(self, index: int, now: int) -> None:
         """Record a message with ``prev_log_index == index``."""
         if index == (self.lost_index or self.match_index) and now > self.matched_at:
-            self.asked = (index, now)
+            self.loss_probe = (index, now)
 
-    def has_lost(self, rejected: int, sent_at: int) -> bool:
+    def detect_loss(self, rejected: int, sent_at: int) -> bool:
         """Whether a rejection proves that the follower lost entries it acknowledged in this term.
 
         Only a message sent after the acknowledgement arrived is proof; earlier ones may have been delayed or reordered.
         No other leader truncates logs in this term, and this one never truncates a matching prefix. The follower then
         stops counting towards commits until it has the entries again.
         """
-        if not rejected or (rejected, sent_at) != self.asked or rejected != (self.lost_index or self.match_index):
+        if not rejected or (rejected, sent_at) != self.loss_probe or rejected != (self.lost_index or self.match_index):
             return False
         self._leave()
         self.lost_index = rejected
@@ -133,7 +133,7 @@ class Progress:
         self.probe_sent = True
         return True
 
-    def is_lost(self, match_index: int, previous_index: int) -> bool:
+    def still_missing(self, match_index: int, previous_index: int) -> bool:
         """Whether the follower, which says that it matches up to there, still lacks something that it had lost."""
         if match_index >= self.lost_index or self.lost_index < previous_index:
             self.lost_index = 0  # It has it all, or is to get a snapshot which does.

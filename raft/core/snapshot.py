@@ -30,20 +30,20 @@ def ask_for_snapshot(state: RaftState) -> None:
     # A node that joins does not know the configuration the cluster began with, and labels nothing before
     # it has applied the one that made it a member.
     known = bool(state.configuration_at(applied)[1].voters)
-    if applied > newest and known and not is_sending_an_older(state):
+    if applied > newest and known and not is_sending_older_snapshot(state):
         state.snapshot_wanted = True
         state.labelled_bytes = state.applied_bytes
         state.out.take_snapshot = label_at(state, applied)
 
 
-PARTS_MISSED_MAX = 4
+CHUNK_TIMEOUTS_MAX = 4
 """A transfer stalled for this many chunk timeouts no longer delays new snapshots."""
 
 
-def is_sending_an_older(state: RaftState) -> bool:
+def is_sending_older_snapshot(state: RaftState) -> bool:
     """Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
     can be sent, the follower would never finish one."""
-    patience = PARTS_MISSED_MAX * state.options.chunk_timeout
+    patience = CHUNK_TIMEOUTS_MAX * state.options.chunk_timeout
     return any(
         progress.snapshot not in (None, state.snapshot) and state.now - progress.snapshot_moved_at < patience
         for progress in state.progress.values()
@@ -75,7 +75,7 @@ def snapshot_not_taken(state: RaftState) -> None:
     state.snapshot_again_at = state.now + state.options.election_timeout
 
 
-def _retained_behind(state: RaftState, last_index: int) -> int:
+def _compaction_limit(state: RaftState, last_index: int) -> int:
     """The highest index that the retention limits allow to be compacted."""
     return max(last_index - state.options.retained_entries, state.sizes.cut(last_index))
 
@@ -83,7 +83,7 @@ def _retained_behind(state: RaftState, last_index: int) -> int:
 def compact(state: RaftState) -> None:
     """Compact the log, keeping entries that are still needed."""
     assert state.snapshot is not None
-    index = min(_retained_behind(state, state.snapshot.last_index), state.apply_reported)
+    index = min(_compaction_limit(state, state.snapshot.last_index), state.apply_reported)
     if state.role is Role.LEADER:
         for progress in state.progress.values():
             # A follower that is receiving a snapshot needs the entries after it, or it would need the

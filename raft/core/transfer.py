@@ -56,7 +56,7 @@ def _why_not(state: RaftState, target: str) -> str:
     return ""
 
 
-def hand_on(state: RaftState) -> None:
+def transfer_before_removal(state: RaftState) -> None:
     """Tell a voter to campaign before this leader is removed. If that fails, the election timeout applies."""
     target = _best_target(state) if state.transfer is None else state.transfer.target
     if target:

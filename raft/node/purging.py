@@ -12,7 +12,7 @@ from functools import partial
 
 from ..core.events import CompactLog, TakeSnapshot
 from ..core.options import SECOND
-from ..core.snapshot import is_sending_an_older
+from ..core.snapshot import is_sending_older_snapshot
 from ..logs import get_logger
 from ..outbox.machine import OutboxMachine
 from ..ports import ErasableLog
@@ -60,7 +60,7 @@ class DiskPurger(LoopObserver):
             self._loop.feed(TakeSnapshot(now))
         elif not erasure.done:
             self._loop.feed(CompactLog(now, erasure.compact_to))
-        elif not is_sending_an_older(raft):
+        elif not is_sending_older_snapshot(raft):
             self._deleting = True
             self._snapshots.delete_before(purge.index, partial(self._deleted, purge.index))
 

@@ -9,7 +9,7 @@ import pytest
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.storage.checking import check_directory
-from fencepost.storage.forcing import look
+from fencepost.storage.forcing import preview_recovery
 from fencepost.storage.identity import DataDirectory
 
 from .directories import START_NS, make_directory, outbox_entries
@@ -63,7 +63,7 @@ def test_the_node_goes_on_alone(folder: Path) -> None:
     assert "including acknowledged commands" in result.stderr, "it is said, asked or not"
     found = check_directory(folder / "n1")
     assert (found.identity.incarnation, found.identity.voters, found.log.last_index) == (2, ("n1",), 7)
-    assert look(folder / "n1").configuration == Configuration(("n1",))
+    assert preview_recovery(folder / "n1").configuration == Configuration(("n1",))
 
 
 def test_the_cluster_id_has_to_be_typed(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -79,7 +79,7 @@ def test_others_may_follow_as_learners(folder: Path) -> None:
     nodes = "n1=127.0.0.1:7001,n2=127.0.0.1:7002"
     result = run(*RECOVER, "--yes", "--nodes", nodes)
     assert (result.exit_code, "fencepost member promote n2" in result.stdout) == (0, True)
-    assert look(folder / "n1").configuration == Configuration(
+    assert preview_recovery(folder / "n1").configuration == Configuration(
         ("n1",), learners=("n2",), addresses=(("n1", "127.0.0.1:7001"), ("n2", "127.0.0.1:7002"))
     )
 

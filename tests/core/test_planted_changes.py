@@ -186,7 +186,7 @@ FAULTS = (
     ),
     Fault(
         "a removed member is forgotten before it has heard of it",
-        membership.let_go,
+        membership.drop_removed_peers,
         "if told or away:",
         "if True:",
         test_membership.test_a_removed_member_hears_of_it_and_is_forgotten_then,
@@ -194,13 +194,13 @@ FAULTS = (
     Fault(
         "a leader that is removed leaves the others to their timeouts",
         membership.configuration_committed,
-        "hand_on(state)",
+        "transfer_before_removal(state)",
         "pass",
         test_membership.test_after_a_leader_is_removed_nobody_waits_for_a_timeout,
     ),
     Fault(
         "a leader that is removed crosses a transfer",
-        transfer.hand_on,
+        transfer.transfer_before_removal,
         "if state.transfer is None else state.transfer.target",
         "",
         test_membership.test_a_removed_leader_tells_nobody_but_the_target_of_a_transfer_to_campaign,
@@ -287,8 +287,8 @@ FAULTS = (
     Fault(
         "a lease twice as long",
         read_index.lease_allows_reads,
-        "< state.options.at_the_fastest(state.lease_bound())",
-        "< 2 * state.options.at_the_fastest(state.lease_bound())",
+        "< state.options.shortened_for_drift(state.lease_bound())",
+        "< 2 * state.options.shortened_for_drift(state.lease_bound())",
         test_read_index.test_a_lease_answers_at_once_as_long_as_clocks_allow,
     ),
     Fault(
@@ -375,7 +375,7 @@ FAULTS = (
     Fault(
         "new snapshots take the one that is being sent away (S15)",
         snapshot.ask_for_snapshot,
-        "and not is_sending_an_older(state)",
+        "and not is_sending_older_snapshot(state)",
         "",
         test_install_snapshot.test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent,
     ),
@@ -444,7 +444,7 @@ FAULTS = (
     ),
     Fault(
         "large entries are kept by the thousand",
-        snapshot._retained_behind,
+        snapshot._compaction_limit,
         "state.sizes.cut(last_index)",
         "0",
         partial(test_snapshots.test_of_entries_and_bytes_to_retain_the_smaller_counts, 4, 25, 19),

@@ -16,10 +16,10 @@ from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.raft.core.events import Persist
 from fencepost.storage import chain, log_store, recovery, tail
 from fencepost.storage.disk import File
-from fencepost.storage.room import Room
+from fencepost.storage.room import DiskSpace
 from fencepost.storage.segments import ActiveSegment, SegmentHeader
 from fencepost.storage.spare import Spare
-from fencepost.storage.standing import Standing
+from fencepost.storage.standing import LogStateTracker
 
 from .crashes import Aftermath, crash_at_every_step
 from .lives import Life, Told
@@ -119,7 +119,7 @@ def test_s14_many_lives(seed: int) -> None:
 
 def deleted_before_the_manifest_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     def hasty(
-        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, room: Room
+        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, space: DiskSpace
     ) -> None:
         chain.remove_before(disk, directory, manifest.first, spare)
         chain.write_manifest(disk, directory, instance, manifest)
@@ -129,7 +129,7 @@ def deleted_before_the_manifest_says_so(monkeypatch: pytest.MonkeyPatch) -> None
 
 def the_manifest_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
     def silent(
-        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, room: Room
+        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, space: DiskSpace
     ) -> None:
         chain.remove_before(disk, directory, manifest.first, spare)
 
@@ -137,19 +137,19 @@ def the_manifest_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def a_segment_too_many_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Standing, "first_needed", lambda self: self.number)
+    monkeypatch.setattr(LogStateTracker, "first_needed", lambda self: self.number)
 
 
 def truncations_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     """Begins the log at a segment over whose beginning a later record deletes."""
-    genuine = Standing.truncate
+    genuine = LogStateTracker.truncate
 
-    def careless(self: Standing, truncate_from: int) -> None:
+    def careless(self: LogStateTracker, truncate_from: int) -> None:
         starts = list(self._starts)
         genuine(self, truncate_from)
         self._starts = starts
 
-    monkeypatch.setattr(Standing, "truncate", careless)
+    monkeypatch.setattr(LogStateTracker, "truncate", careless)
 
 
 def compacted_before_it_is_durable(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,7 +157,7 @@ def compacted_before_it_is_durable(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def early(self: log_store.FileLogStore, write: Persist) -> tuple[list[bytes], int, bool]:
         collected = genuine(self, write)
-        if self._standing.freed:
+        if self._tracker.freed:
             self._tail._trim()
         return collected
 

@@ -245,7 +245,7 @@ def older_ones_go_before_the_newest_is_there(monkeypatch: pytest.MonkeyPatch) ->
     def hasty(self: snapshot_files.Draft) -> snapshot_files.SnapshotFile:
         folder = self._path.parent
         for name in self._disk.list_directory(folder):
-            if snapshot_files.snapshot_place(name):
+            if snapshot_files.parse_snapshot_name(name):
                 self._disk.unlink(folder / name)
         self._disk.sync_directory(folder)
         return genuine(self)

@@ -15,7 +15,7 @@ from fencepost.raft.core.errors import (
     DirectoryUnfinished,
     StorageError,
 )
-from fencepost.storage.forcing import Prospect, force_recovery, look, recovered_configuration
+from fencepost.storage.forcing import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
 from fencepost.storage.reader import read_log
 from fencepost.storage.snapshots import FileSnapshotStore
 
@@ -33,11 +33,11 @@ def used() -> SimDisk:
     return disk
 
 
-def alone(prospect: Prospect) -> Configuration:
+def alone(prospect: RecoveryPlan) -> Configuration:
     return recovered_configuration(prospect.identity.node_id, {"n1": "h:1"}, ())
 
 
-def force(disk: SimDisk) -> Prospect:
+def force(disk: SimDisk) -> RecoveryPlan:
     return force_recovery(ROOT, alone, disk=disk, entropy=entropy())
 
 
@@ -55,13 +55,13 @@ def check_recovered(disk: SimDisk, what: str = "") -> None:
 
 def test_the_node_goes_on_alone_in_a_new_incarnation() -> None:
     disk = used()
-    instance = look(ROOT, disk).identity.instance_id
+    instance = preview_recovery(ROOT, disk).identity.instance_id
     prospect = force(disk)
     assert (prospect.incarnation, prospect.commit_index, prospect.last_index, prospect.last_term) == (2, 4, 6, 3)
     assert prospect.configuration == Configuration(("n1", "n2", "n3"))
     assert prospect.hard_state == HardState(5, "n1")
     check_recovered(disk)
-    after = look(ROOT, disk)
+    after = preview_recovery(ROOT, disk)
     assert (after.incarnation, after.identity.instance_id) == (3, instance)
     assert after.configuration.voters == ("n1",)
 
@@ -71,7 +71,7 @@ def test_looking_changes_nothing_and_takes_no_lock() -> None:
     with opened(disk):
         steps: list[str] = []
         disk.after_step = steps.append
-        assert look(ROOT, disk).last_index == 6
+        assert preview_recovery(ROOT, disk).last_index == 6
         assert steps == []
         disk.after_step = lambda operation: None
 
@@ -99,13 +99,13 @@ def test_s27_the_configuration_in_force_is_found_in_log_and_snapshot() -> None:
         log.wait(log.write(entries(1, 3), hard_state=HardState(1, ""), commit_index=3))
         FileSnapshotStore.open(log.directory).write(label(3, 1, of_snapshot), [b"state"])
         log.wait(log.write(compact_to=3))
-    assert look(ROOT, disk).configuration == of_snapshot
+    assert preview_recovery(ROOT, disk).configuration == of_snapshot
     with opened(disk) as log:
         entry = Entry(4, 1, int(EntryKind.CONFIGURATION), FIRST_TIME_NS + 4, encode_configuration(in_log))
         log.wait(log.write([entry]))
-    assert look(ROOT, disk).configuration == in_log
+    assert preview_recovery(ROOT, disk).configuration == in_log
     force(disk)
-    assert look(ROOT, disk).configuration.voters == ("n1",)
+    assert preview_recovery(ROOT, disk).configuration.voters == ("n1",)
 
 
 def test_s15_a_snapshot_that_the_log_was_not_told_of_is_gone_on_from() -> None:
@@ -137,7 +137,7 @@ def test_s14_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it
             assert not acknowledged, what
             with pytest.raises(DirectoryUnfinished, match="was interrupted"):
                 open_directory(left)
-            assert look(ROOT, left).resumed
+            assert preview_recovery(ROOT, left).resumed
             force(left)
         elif read_log(ROOT, left).last_index == 6:
             seen.add("old")
@@ -190,7 +190,7 @@ def test_s12_a_forced_recovery_that_failed_is_completed_by_another(operation: st
             break
         except StorageError:
             left = disk.after_kill()
-        if look(ROOT, left).identity.incarnation == 1 or "recovering" in left.list_directory(ROOT):
+        if preview_recovery(ROOT, left).identity.incarnation == 1 or "recovering" in left.list_directory(ROOT):
             force(left)
         check_recovered(left, f"{operation} {nth}")
         nth += 1

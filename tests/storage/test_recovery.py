@@ -55,8 +55,8 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
         ],
     )
     assert found.entries == [*entries(1, 1), *entries(2, 2, term=2)]
-    assert found.standing.hard_state == HardState(2, "n3")
-    assert found.standing.commit_index == 1
+    assert found.tracker.hard_state == HardState(2, "n3")
+    assert found.tracker.commit_index == 1
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_what_does_not_fit_is_refused_naming_the_place(writes: list[object], com
 def test_writes_of_version_1_end_before_reset_and_compaction() -> None:
     found = replay([write(entries(1, 3), hard_state=(1, "n1"))[:5], write(commit_index=2)[:5]])
     assert found.entries == entries(1, 3)
-    assert found.standing.commit_index == 2
+    assert found.tracker.commit_index == 2
 
 
 def test_a_replay_that_begins_behind_other_entries_counts_from_there() -> None:
@@ -113,7 +113,7 @@ def test_a_replay_that_begins_behind_other_entries_counts_from_there() -> None:
     rows = [write(entries(11, 13, term=3), commit_index=11), write(entries(13, 13, term=4), truncate_from=13)]
     found.apply(PATH, Record(0, RecordType.WRITES, msgpack.packb(rows), 1))
     assert found.entries == [*entries(11, 12, term=3), *entries(13, 13, term=4)]
-    assert (found.standing.previous_index, found.standing.previous_term) == (10, 2)
+    assert (found.tracker.previous_index, found.tracker.previous_term) == (10, 2)
     assert found.start_state() == HardState(5, "")
     behind = Replay(LogState(HardState(3, "n2"), 10, 2, 8), number=4)
     body = msgpack.packb([write(truncate_from=10)])

@@ -18,8 +18,8 @@ from fencepost.storage.disk import RealDisk
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.log_store import FileLogStore
 from fencepost.storage.reader import read_log
-from fencepost.storage.reserve import PLENTY, RESERVE
-from fencepost.storage.room import LOOK_EVERY_BYTES
+from fencepost.storage.reserve import FREE_SPACE_FACTOR, RESERVE
+from fencepost.storage.room import MEASURE_EVERY_BYTES
 from fencepost.storage.spare import SPARE
 
 from .crashes import crash_at_every_step
@@ -52,7 +52,7 @@ def fill(disk: SimDisk) -> None:
 
 def write_until_it_fails(log: Log, size: int = 500) -> int:
     """How many writes were made durable."""
-    index = log.store._admission.last_index
+    index = log.store._write_order.last_index
     while not log.failures:
         index += 1
         log.write(entries(index, index, size=size))
@@ -73,7 +73,7 @@ def test_the_reserve_is_made_once_and_is_the_directorys_own() -> None:
 def test_the_last_room_is_not_taken_for_a_reserve() -> None:
     disk = SimDisk()
     recover(disk)
-    disk.capacity_bytes = disk.used_bytes + PLENTY * RESERVE_BYTES - 1
+    disk.capacity_bytes = disk.used_bytes + FREE_SPACE_FACTOR * RESERVE_BYTES - 1
     log = open_with_reserve(disk)
     assert not log.store.status().reserve_held
     log.close()
@@ -91,7 +91,7 @@ def test_nobody_waits_for_a_write_until_the_room_was_looked_at(monkeypatch: pyte
 
         monkeypatch.setattr(disk, "free_bytes", free_bytes)
         log.at_durable = lambda sequence: seen.append("durable")
-        log.write(entries(1, 1, size=LOOK_EVERY_BYTES))
+        log.write(entries(1, 1, size=MEASURE_EVERY_BYTES))
         log.store.step()
     assert seen[:2] == ["durable", "looked"]
 

@@ -20,7 +20,7 @@ from fencepost.raft.core.errors import (
 from fencepost.storage import snapshot_files
 from fencepost.storage.identity import DataDirectory
 from fencepost.storage.reader import read_snapshot
-from fencepost.storage.snapshot_files import Owner, encode_header, snapshot_name, snapshot_place
+from fencepost.storage.snapshot_files import Owner, encode_header, parse_snapshot_name, snapshot_name
 from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
 
 from .crashes import crash_at_every_step
@@ -188,7 +188,7 @@ def test_s14_the_newest_is_the_old_one_or_the_new_one(how: str) -> None:
         assert newest in (label_of(CONTENTS, 10), label_of(CONTENTS, 20)), what
         assert newest == label_of(CONTENTS, 20) or not acknowledged, what
         assert b"".join(reopened.contents(newest)) == CONTENTS, what
-        assert all(snapshot_place(name) for name in names(left)), what
+        assert all(parse_snapshot_name(name) for name in names(left)), what
         seen.add(newest)
     assert len(seen) == 2
     assert names(disk) == [snapshot_name(label(10)), snapshot_name(label(20))]
@@ -356,12 +356,12 @@ def test_s21_snapshots_without_an_identity_are_refused() -> None:
     ],
 )
 def test_what_is_no_snapshot(name: str) -> None:
-    assert snapshot_place(name) is None
+    assert parse_snapshot_name(name) is None
 
 
 @pytest.mark.parametrize("place", [(1, 1), (0, 0), (10**16, 10**17), (2**64 - 1, 2**64 - 1)])
 def test_a_name_says_what_it_is_of(place: tuple[int, int]) -> None:
-    assert snapshot_place(snapshot_name(label(*place))) == place
+    assert parse_snapshot_name(snapshot_name(label(*place))) == place
 
 
 def test_names_are_compared_as_numbers() -> None:

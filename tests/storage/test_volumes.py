@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 from fencepost.jepsen.sim.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
 from fencepost.raft.core.errors import StorageCorrupt, StorageFull
-from fencepost.storage.intake import Intake
+from fencepost.storage.intake import SnapshotReceiver
 from fencepost.storage.snapshots import FileSnapshotStore
 from fencepost.storage.volumes import VolumeFiles
 
@@ -188,7 +188,7 @@ def test_a_backup_is_restored_into_volumes(monkeypatch):
         (VolumeFiles.write, "file.sync()", "pass", test_a_crash_at_any_step_leaves_a_whole_snapshot),
         (VolumeFiles.prune, "in self._in_use", "in ()", test_a_volume_is_deleted_once_no_snapshot_or_reader_needs_it),
         (VolumeFiles.read, "if whole and", "if False and", test_a_transfer_keeps_intact_volumes_across_a_restart),
-        (Intake._volume, "self._intact = False", "pass", test_damage_in_transit_is_refused),
+        (SnapshotReceiver._volume, "self._intact = False", "pass", test_damage_in_transit_is_refused),
         (
             FileSnapshotStore._prune_volumes,
             "self._receiving is not None",

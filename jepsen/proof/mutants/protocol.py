@@ -169,7 +169,7 @@ MUTANTS = (
     _mutant(
         "the log is compacted past the snapshot",
         snapshot.compact,
-        "index = min(_retained_behind(state, state.snapshot.last_index), state.apply_reported)",
+        "index = min(_compaction_limit(state, state.snapshot.last_index), state.apply_reported)",
         "index = state.apply_reported",
     ),
     _mutant(
@@ -193,9 +193,9 @@ MUTANTS = (
     # -- what a follower has lost
     _mutant(
         "a late refusal is taken for a loss",
-        Progress.has_lost,
-        "if not rejected or (rejected, sent_at) != self.asked or rejected != (self.lost_index or self.match_index):",
-        "if not rejected or rejected > (self.lost_index or self.match_index):",
+        Progress.detect_loss,
+        "(rejected, sent_at) != self.loss_probe or rejected != (self.lost_index or self.match_index)",
+        "rejected > (self.lost_index or self.match_index)",
     ),
     # -- the window of entries in memory
     _mutant(

@@ -26,11 +26,11 @@ MUTANTS = (
     _mutant(
         "term and vote are not read back",
         Replay._hard_state,
-        "self.standing.hard_state = HardState(term, voted_for)",
-        "self.standing.hard_state = HardState(term, '')",
+        "self.tracker.hard_state = HardState(term, voted_for)",
+        "self.tracker.hard_state = HardState(term, '')",
     ),
     _mutant("a truncation is not read back", Replay._write, "self._truncate(truncate_from)", "pass"),
-    _mutant("damage is taken for a torn write", recovery._judge_damage, "if following is not None:", "if False:"),
+    _mutant("damage is taken for a torn write", recovery._require_torn_tail, "if following is not None:", "if False:"),
     _mutant(
         "the checksum of a body is not compared",
         records.record_at,
@@ -40,17 +40,17 @@ MUTANTS = (
     _mutant(
         "a new segment is not named in the manifest",
         chain.roll,
-        "    room.spend(lambda: write_manifest(disk, directory, header.instance, Manifest(first, header.number)))\n",
+        "    space.retry_if_full(lambda: write_manifest(disk, directory, header.instance, Manifest(first, number)))\n",
         "",
     ),
     _mutant("a name is not synced", statefiles.write_state, "disk.sync_directory(path.parent)", "pass"),
     _mutant("a failed sync is forgotten", FileLogStore._fail, "self._failure = error", "return"),
-    _mutant("the cache is believed after a failed sync", log_store._settle, "file.drop_cache()", "pass"),
+    _mutant("the cache is believed after a failed sync", log_store._sync_before_recovery, "file.drop_cache()", "pass"),
     _mutant(
         "a segment too many is deleted",
         LogTail._trim,
-        "first = self._standing.first_needed()",
-        "first = min(self._standing.first_needed() + 1, self.segment.header.number)",
+        "first = self._tracker.first_needed()",
+        "first = min(self._tracker.first_needed() + 1, self.segment.header.number)",
     ),
     _mutant("a read-back begins one too early", EntryReader._entries, "index = start", "index = max(start - 1, 1)"),
     _mutant(
