@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-from urllib.parse import urlencode
 
 import pytest
 import pytest_asyncio
@@ -16,55 +15,19 @@ from ..cli.running import environment
 from ..cluster.support import credit
 from ..deploy.files import alerts, dashboard_queries
 from ..waiting import eventually_async
-from .site import chromium, running_site
+from .site import MARKUP, running_site, shows, sign_in, visit
 
 pytestmark = [pytest.mark.endure, pytest.mark.asyncio(loop_scope="module")]
 shared = pytest_asyncio.fixture(scope="module", loop_scope="module")
-
-MARKUP = "<img src=x onerror=alert(1)>/?#&%2F+é"
-
-
-@shared
-async def browser():
-    async with chromium() as launched:
-        yield launched
 
 
 @shared
 async def site(tmp_path_factory):
     async with running_site(tmp_path_factory.mktemp("page")) as running:
-        running.operator = await running.token("dana", "operate")
         running.enqueue_bad_row(MARKUP)
         await running.mail("always-dead", "dead")
         await running.mail("always-in-doubt", "in-doubt")
         yield running
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def page(browser):
-    """Fails the test on a script error or a violation of the content security policy."""
-    errors = []
-    async with await browser.new_page(ignore_https_errors=True) as opened:
-        opened.on("pageerror", lambda error: errors.append(error.stack))
-        opened.on("console", lambda line: "Failed to load" in line.text or line.type != "error" or errors.append(line))
-        yield opened
-    assert errors == []
-
-
-async def sign_in(page, token):
-    await page.get_by_label("Token").fill(token)
-    await page.keyboard.press("Enter")
-
-
-async def visit(page, site, view, node="n1", **query):
-    first = page.url == "about:blank"
-    await page.goto(f"{site.urls[node]}/#{view}?{urlencode(query)}")
-    if first:
-        await sign_in(page, site.operator)
-
-
-async def shows(page, text, within="body"):
-    await expect(page.locator(within)).to_contain_text(text)
 
 
 async def test_a_reader_signs_in_sees_no_actions_and_is_signed_out_by_revocation(page, site):
@@ -114,7 +77,7 @@ async def test_commands_are_searched_paged_and_filtered_and_refreshes_keep_the_f
     await page.get_by_role("link", name="Older").click()
     await expect(ids).to_have_text(["order-1", "order-0"])
     await page.get_by_label("Id contains").fill("always")
-    await page.get_by_label("State").select_option("dead")
+    await page.get_by_label("State").get_by_role("link", name="dead").click()
     await expect(ids).to_have_text(["always-dead"])
 
 

@@ -7,16 +7,19 @@ const dialog = document.querySelector("dialog");
 const toast = document.querySelector("#toast");
 let toastTimer;
 
+export const mayOperate = ({ caller }) => caller.roles.some((role) => role === "operate" || role === "peer");
+
 /**
- * A button, or nothing if the viewer may not operate. `spec` has label, question, consequence, send(formValues)
- * and done(reply), and optionally fields() for the form.
+ * A button, or nothing if the viewer may not operate. `spec` has label, question, consequence,
+ * send(formValues, showProgress) and done(reply). It may have fields() for the form, and caveats(reply) for a list of
+ * what the viewer must read before the dialog closes.
  */
 export function action(cluster, spec) {
-  if (!cluster.caller.roles.some((role) => role === "operate" || role === "peer")) return null;
+  if (!mayOperate(cluster)) return null;
   return h("button", { disabled: cluster.stale || !cluster.leader, onclick: () => confirm(spec) }, spec.label);
 }
 
-function confirm({ label, question, consequence, send, done, fields }) {
+function confirm({ label, question, consequence, send, done, fields, caveats }) {
   const failure = h("div");
   const submit = h("button.primary", label);
   const back = h("button", { type: "button", autofocus: true, onclick: () => dialog.close() }, "Go back");
@@ -28,10 +31,14 @@ function confirm({ label, question, consequence, send, done, fields }) {
     event.preventDefault();
     submit.disabled = back.disabled = true;
     try {
-      announce(done(await send(Object.fromEntries(new FormData(form)))));
-      if (form.isConnected) dialog.close();
+      const reply = await send(Object.fromEntries(new FormData(form)), (text) => update(submit, text));
+      const items = caveats?.(reply) ?? [];
+      if (items.length) report(done(reply), items);
+      else {
+        announce(done(reply));
+        if (form.isConnected) dialog.close();
+      }
     } catch (error) {
-      if (!error.code) error.message += ". The request may have taken effect: check before you repeat it.";
       if (form.isConnected && dialog.open) update(failure, problem(error));
       else announce(`${label}: ${error.message}`);
     }
@@ -43,7 +50,17 @@ function confirm({ label, question, consequence, send, done, fields }) {
   dialog.showModal();
 }
 
-function announce(text) {
+function report(title, items) {
+  const close = h("button.primary", { type: "button", onclick: () => dialog.close() }, "Close");
+  dialog.replaceChildren(h("form",
+    h("h2", { id: "question" }, title),
+    h("div", { id: "consequence" }, items.map((item) => h("p.notice.warn", item))),
+    h("div.buttons", close)));
+  if (!dialog.open) dialog.showModal();
+  close.focus();
+}
+
+export function announce(text) {
   update(toast, text);
   clearTimeout(toastTimer);
   toastTimer = setTimeout(() => update(toast), TOAST_MS);

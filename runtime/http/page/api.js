@@ -38,7 +38,12 @@ export const get = async (path, query) => JSON.parse(await getText(path, query))
 
 export async function post(path, body) {
   const options = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  return JSON.parse(await request(path, options, ACTION_TIMEOUT_MS));
+  try {
+    return JSON.parse(await request(path, options, ACTION_TIMEOUT_MS));
+  } catch (error) {
+    if (!error.code) error.message += ". The request may have taken effect: check before you repeat it.";
+    throw error;
+  }
 }
 
 export function segment(name = "") {

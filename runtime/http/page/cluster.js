@@ -1,11 +1,12 @@
-// The cluster view: verdict, figures, nodes, resources, sources and history.
+// The overview: the verdict, the work (resources and sources), and then Raft (nodes, fences and history).
 
 import { action } from "./actions.js";
 import { post } from "./api.js";
 import {
-  badge, code, count, duration, empty, facts, h, href, link, muted, plural, section, shorten, sum, table, token,
+  badge, code, count, duration, facts, h, href, muted, plural, rate, section, shorten, sum, table, token,
 } from "./dom.js";
 import { lag } from "./health.js";
+import { resources, sources } from "./resources.js";
 import { lanes, leaderships, loadEvents, recentEvents } from "./timeline.js";
 
 const SAMPLES_KEPT = 120;
@@ -13,12 +14,12 @@ const MODES = { observe: "counts writes without a token", enforce: "refuses writ
 const samples = [];
 
 /** Records one refresh for the sparklines. */
-export function sample({ best }) {
-  const resources = Object.values(best.resources);
+export function sample(cluster) {
+  const { best } = cluster;
   const now = { at: performance.now() / 1000, commands: best.outbox.operations + best.outbox.forgotten };
   const before = samples.at(-3) ?? samples[0];
   now.rate = before ? Math.max(0, now.commands - before.commands) / (now.at - before.at) : null;
-  for (const field of ["pending", "in_doubt", "dead"]) now[field] = sum(resources, field);
+  for (const field of ["pending", "in_doubt", "dead"]) now[field] = sum(cluster.resources, field);
   if (samples.push(now) > SAMPLES_KEPT) samples.shift();
 }
 
@@ -26,20 +27,19 @@ export const clusterView = {
   load: loadEvents,
   render: (cluster, events) => [
     verdict(cluster),
-    h("div.figures",
+    resources(cluster),
+    h("div", sources(cluster)),
+    section("Commands", h("div.figures",
       figure("Commands per second", "rate", {}),
       figure("Pending", "pending", { state: "pending" }),
       figure("In doubt", "in_doubt", { state: "in-doubt" }, "warn"),
-      figure("Dead letters", "dead", { state: "dead" }, "bad")),
+      figure("Dead letters", "dead", { state: "dead" }, "bad"))),
     section("Nodes", h("div.nodes", cluster.nodes.map((each) => node(each, cluster))),
       events && lanes(cluster, events)),
-    section("Resources", resources(cluster, events?.activations ?? [])),
-    sources(named(cluster.best.sources ?? {})),
+    fences(cluster, events?.activations ?? []),
     events && [leaderships(cluster, events), recentEvents(events)],
   ],
 };
-
-const named = (object) => Object.entries(object).map(([name, each]) => ({ ...each, name }));
 
 function verdict({ leader, best, up, tone, verdict, findings, stale }) {
   const voters = up.filter((node) => best.voters.includes(node.node_id)).length;
@@ -57,7 +57,7 @@ function figure(label, field, filters, tone = "") {
   const [last, top] = [values.at(-1), Math.max(1, ...values)];
   const points = values.map((value, at) => `${(100 * at) / (values.length - 1 || 1)},${29 - (28 * value) / top}`);
   return h(`a.card.figure.${last ? tone : ""}`, { href: href("commands", filters) },
-    muted(label), h("strong", count(last && Number(last.toFixed(last < 10 ? 1 : 0)))),
+    muted(label), h("strong", rate(last)),
     h("svg", { viewBox: "0 0 100 30", preserveAspectRatio: "none", "aria-hidden": "true" },
       values.some(Boolean) && h("polyline", { points: points.join(" ") })));
 }
@@ -88,43 +88,21 @@ function node(status, cluster) {
   }));
 }
 
-function stateBadge(state) {
+function activationBadge(state) {
   if (state === "follower") return badge("no leader", "warn");
-  return badge(state, { active: "good", unavailable: "bad" }[state] ?? "warn");
+  // Not green: a resource can be active and still fail every call.
+  return badge(state, { active: "", unavailable: "bad" }[state] ?? "warn");
 }
 
-function resources({ best, up }, activations) {
-  const rows = named(best.resources);
-  if (!rows.length) return empty("No resources are configured.");
-  return table(rows, {
-    "Resource.wide": (row) => [link(row.name, "commands", { resource: row.name }), " ", muted(row.kind)],
-    State: (row) => stateBadge(row.activation),
+function fences({ resources: rows, up }, activations) {
+  return rows.length > 0 && section("Fences", table(rows, {
+    "Resource.wide": (row) => row.name,
+    Activation: (row) => activationBadge(row.activation),
     Guarantee: (row) => [row.guarantee, h("small", MODES[row.fence_mode?.mode])],
     Fence: (row) => {
       const claim = row.guarantee === "fenced" && activations.findLast((each) => each.resource === row.name);
       return claim ? [code(token(claim.token)), muted(` by ${claim.holder.split("/")[0]}`)] : muted("–");
     },
-    "Pending.number": (row) => count(row.pending),
-    "Running.number": (row) => count(row.in_flight),
     "Stale refusals.number": (row) => count(sum(up.map((node) => node.resources[row.name] ?? {}), "stale_refusals")),
-  });
-}
-
-function sources(rows) {
-  const refused = rows.flatMap((source) => source.refused_rows.map((row) => ({ ...row, source: source.name })));
-  return rows.length > 0 && section("Sources",
-    table(rows, {
-      "Source.wide": (row) => [row.name, " ", muted(row.kind)],
-      State: (row) => stateBadge(row.state),
-      "Backlog.number": (row) => count(row.backlog),
-      "Oldest row.number": (row) => duration(row.backlog ? row.oldest_s : null),
-      "Refused.number": (row) => count(row.refused),
-      "Relayed.number": (row) => count(row.relayed),
-    }),
-    refused.length > 0 && table(refused, {
-      "Refused row": (row) => `${row.source} #${row.id}`,
-      Command: (row) => code(row.operation_id),
-      Lane: (row) => code(row.lane),
-      "Error.wide": (row) => shorten(row.error),
-    }));
+  }));
 }

@@ -1,153 +1,146 @@
-// The list of commands, and one command with its history and actions.
+// The list of commands: counts by state, filters, and a selection for bulk actions.
 
-import { action } from "./actions.js";
-import { exactMembers, get, getText, post, segment } from "./api.js";
+import { announce, mayOperate } from "./actions.js";
+import { get } from "./api.js";
+import { ACTIVE, bulkActions } from "./decisions.js";
 import {
-  badge, code, commandLink, count, duration, empty, facts, h, link, muted, section, shorten, table, time, token,
+  STATE_TONES, code, commandLink, count, duration, empty, h, href, link, muted, shorten, stateBadge, sum, table, time,
 } from "./dom.js";
-import { loadEvents } from "./timeline.js";
 
 const PAGE_ROWS = 50;
+const SELECTED_MAX = 1000;
 const SCANS_MAX = 20;
-const ACTIVE = ["committed", "dispatched", "retry-wait"];
-const TONES = {
-  committed: "", dispatched: "accent", "retry-wait": "warn", "in-doubt": "warn",
-  succeeded: "good", failed: "bad", dead: "bad", cancelled: "",
-};
+const PENDING = [...ACTIVE, "in-doubt"];
+const RECENT_MINUTES = { "5 minutes": 5, hour: 60, day: 1440 };
 
-const stateBadge = ({ state }) => badge(state, TONES[state] ?? "warn");
+/** The selected rows by id. The list is not refreshed while there are any. */
+export const selection = new Map();
+
+async function find(cluster, { search, state, resource, effect, lane, error, since, until, cursor }, limit) {
+  const query = {
+    search, resource, effect, lane, error, since, until,
+    state: state === "pending" ? PENDING : state, order: "newest", consistency: cluster.consistency,
+  };
+  const rows = [];
+  // A node scans a bounded number of commands per request, so a short page need not be the last.
+  for (let scan = 0; scan < SCANS_MAX && rows.length < limit && cursor !== null; scan += 1) {
+    const page = await get("commands", { ...query, cursor, limit: limit - rows.length });
+    rows.push(...page.commands);
+    cursor = page.next_cursor;
+  }
+  return { rows, cursor };
+}
 
 export const commandsView = {
-  async load(cluster, { search, state, resource, effect, lane, cursor }) {
-    const states = state === "pending" ? [...ACTIVE, "in-doubt"] : state;
-    const query = { search, state: states, resource, effect, lane, order: "newest", consistency: cluster.consistency };
-    const rows = [];
-    // A node scans a bounded number of commands per request, so a short page need not be the last.
-    for (let scan = 0; scan < SCANS_MAX && rows.length < PAGE_ROWS && cursor !== null; scan += 1) {
-      const page = await get("commands", { ...query, cursor, limit: PAGE_ROWS - rows.length });
-      rows.push(...page.commands);
-      cursor = page.next_cursor;
-    }
-    return { rows, cursor };
-  },
+  load: (cluster, query) => find(cluster, query, PAGE_ROWS),
 
-  render(cluster, page, { cursor, ...filters }) {
-    const input = (label, name) => h("label", label, h("input", { name, type: "search", value: filters[name] }));
-    const select = (label, name, values) => h("label", label, h("select", { name },
-      [...new Set(["", ...values, filters[name] ?? ""])].map((value) =>
-        h("option", { value, selected: value === filters[name] }, value || "any"))));
-    return [
-      h("h1", "Commands"),
-      h("form.filters", { role: "search" },
-        input("Id contains", "search"),
-        select("State", "state", ["pending", ...Object.keys(TONES)]),
-        select("Resource", "resource", Object.keys(cluster.best.resources)),
-        input("Effect", "effect"),
-        input("Lane", "lane")),
-      page && h("div.list", page.rows.length ? table(page.rows, {
-        "Id.wide": (row) => [commandLink(row.id), row.error && h("small", shorten(row.error))],
-        State: stateBadge,
-        Effect: (row) => [muted(row.resource, " / "), row.effect],
-        Submitted: (row) => time(row.submitted_ns),
-        Lane: (row) => code(row.lane),
-        "Attempts.number": (row) => count(row.attempt),
-        "Took.number": (row) => row.finished_ns && duration((row.finished_ns - row.submitted_ns) / 1e9),
-      }) : empty(page.cursor ? "No match so far. Older commands have not been searched." : "No commands found.")),
-      h("div.buttons",
-        cursor && link("Newest", "commands", filters),
-        page?.cursor && link("Older", "commands", { ...filters, cursor: page.cursor })),
-    ];
-  },
-};
-
-export const commandView = {
-  async load(cluster, { id }) {
-    const [text, events] = await Promise.all([
-      getText(`commands/${segment(id)}`, { consistency: cluster.consistency }),
-      loadEvents(cluster),
-    ]);
-    const command = JSON.parse(text);
-    const refusals = events.happened.flatMap(({ node, resource, time_ns, attempts = [] }) =>
-      attempts.filter((each) => each.id === id).map((each) =>
-        ({ ...each, time_ns, state: "refused", note: `${resource} refused the stale token of ${node}` })));
-    const history = [...command.history, ...refusals].sort((a, b) => a.time_ns - b.time_ns);
-    const holders = new Map(events.elections.map((each) => [token(each.token), each.node]));
-    return { ...command, history, holders, exact: exactMembers(text) };
-  },
-
-  render: (cluster, command, { id }) => [
-    h("div.heading", h("h1", code(id)), command && [stateBadge(command), h("div.buttons", actions(cluster, command))]),
-    command && details(command),
+  render: (cluster, page, { cursor, ...filters }) => [
+    h("h1", "Commands"),
+    stateCounts(cluster, filters),
+    filterForm(cluster, filters),
+    page && h("div.list", page.rows.length ? list(cluster, page.rows)
+      : empty(page.cursor ? "No match so far. Older commands have not been searched." : "No commands found.")),
+    h("div.buttons",
+      cursor && link("Newest", "commands", filters),
+      page?.cursor && link("Older", "commands", { ...filters, cursor: page.cursor })),
+    selection.size > 0 && selectionBar(cluster, filters, Boolean(cursor || page?.cursor)),
   ],
 };
 
-function details(command) {
-  const { resource, lane, exact } = command;
-  const source = (title, text) => section(title, h("pre.card", { tabindex: 0 }, text));
+function stateCounts({ resources }, { state = "", ...filters }) {
+  const counted = resources.filter((each) => each.name === (filters.resource ?? each.name)).map((each) => each.states);
+  const known = counted.length > 0 && counted.every(Boolean); // Older nodes do not count.
+  const tab = (name, states) => {
+    const total = known ? states.reduce((all, each) => all + sum(counted, each), 0) : null;
+    const address = href("commands", name ? { ...filters, state: name } : filters);
+    return h(`a.card.${total ? STATE_TONES[name] ?? "" : ""}`,
+      { href: address, "aria-current": name === state && "true" },
+      h("b", count(total)), " ", muted(name || "all"));
+  };
+  const states = Object.keys(STATE_TONES);
+  return h("div",
+    h("div.counts", { role: "group", "aria-label": "State" },
+      tab("", states), tab("pending", PENDING), states.map((each) => tab(each, [each]))),
+    Object.keys(filters).some((name) => name !== "resource")
+      && h("small", "These counts ignore every filter except the resource."));
+}
+
+/** The value of a datetime-local field. The address holds UTC, so that a link means the same to everyone. */
+function localTime(text) {
+  const date = new Date(text);
+  return Number.isNaN(date.getTime()) ? null : date.toLocaleString("sv").replace(" ", "T");
+}
+
+function filterForm({ resources }, filters) {
+  const input = (label, name) => h("label", label, h("input", { name, type: "search", value: filters[name] }));
+  const moment = (label, name) =>
+    h("label.moment", label, h("input", { name, type: "datetime-local", step: 1, value: localTime(filters[name]) }));
+  const names = new Set(["", ...resources.map((each) => each.name).sort(), filters.resource ?? ""]);
+  const { since, until, ...anyTime } = filters;
+  const ago = (minutes) => new Date(1000 * Math.floor(Date.now() / 1000 - 60 * minutes)).toISOString();
+  return h("form.filters", { role: "search" },
+    h("input", { type: "hidden", name: "state", value: filters.state }),
+    input("Id contains", "search"),
+    input("Error contains", "error"),
+    h("label", "Resource", h("select", { name: "resource" },
+      [...names].map((value) => h("option", { value, selected: value === filters.resource }, value || "any")))),
+    input("Effect", "effect"),
+    input("Lane", "lane"),
+    moment("Submitted from", "since"),
+    moment("Submitted before", "until"),
+    h("div.recent",
+      Object.entries(RECENT_MINUTES).map(([name, minutes]) =>
+        link(`Last ${name}`, "commands", { ...anyTime, since: ago(minutes) })),
+      (since || until) && link("Any time", "commands", anyTime)));
+}
+
+function select(rows, selected) {
+  for (const row of rows) {
+    if (selected) selection.set(row.id, row);
+    else selection.delete(row.id);
+  }
+  dispatchEvent(new Event("selected"));
+}
+
+const clearSelection = () => select([...selection.values()], false);
+
+function list(cluster, rows) {
+  const box = (label, covered) => mayOperate(cluster) && h("input", {
+    type: "checkbox",
+    "aria-label": label,
+    checked: covered.every((row) => selection.has(row.id)),
+    onclick: ({ target }) => select(covered, target.checked),
+  });
   return [
-    h("div",
-      command.error && h("p.notice.bad", command.error),
-      command.waiting_reason && h("p.notice.warn", `Waiting: ${command.waiting_reason}`),
-      command.may_have_been_applied && command.state !== "succeeded"
-        && h("p.notice.warn", "An attempt may have taken effect. Check the resource before you act.")),
-    h("div.card.summary", facts({
-      Resource: link(resource, "commands", { resource }),
-      Effect: command.effect,
-      Lane: lane && link(code(lane), "commands", { resource, lane }),
-      Attempts: count(command.attempt),
-      Submitted: time(command.submitted_ns),
-      "Not before": time(command.not_before_ns),
-      Deadline: time(command.deadline_ns),
-      "Next attempt": command.state === "retry-wait" && time(command.next_try_ns),
-      "Cancel requested": time(command.cancel_asked_ns),
-      Finished: time(command.finished_ns),
-    })),
-    section("History", table(command.history, {
-      Time: (row) => time(row.time_ns, 3),
+    mayOperate(cluster) && h("label.choice.all", box(null, rows), muted("Select this page")),
+    table(rows, {
+      "Id.wide": (row) => h("div.choice", box(`Select ${row.id}`, [row]),
+        h("div", commandLink(row.id), row.error && h("small", shorten(row.error)))),
       State: stateBadge,
-      Attempt: (row) => row.attempt || null,
-      Token: (row) => row.token && [code(token(row.token)), " ", muted(command.holders.get(token(row.token)))],
-      "Log index": (row) => row.index && count(row.index),
-      "Note.wide": (row) => row.note,
-    })),
-    h("div.pair", source("Payload", exact.payload), command.result !== null && source("Result", exact.result)),
+      "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
+      Submitted: (row) => time(row.submitted_ns),
+      Lane: (row) => code(row.lane),
+      "Attempts.number": (row) => count(row.attempt),
+      "Took.number": (row) => row.finished_ns && duration((row.finished_ns - row.submitted_ns) / 1e9),
+    }),
   ];
 }
 
-function actions(cluster, { id, state, may_have_been_applied: unsure }) {
-  const note = (label, required) => h("label", label, h("input", { name: "note", required, autocomplete: "off" }));
-  const choice = (label, attributes) => h("label.choice", h("input", attributes), label);
-  const finding = (value, label) => choice(label, { type: "radio", name: "as", value, required: true });
-  const send = (verb, body) => post(`commands/${segment(id)}/${verb}`, body);
-  const request = (verb, consequence, more) => action(cluster, {
-    label: `${verb} command`,
-    question: [`${verb} `, code(id), "?"],
-    consequence,
-    send: (values) => send(verb.toLowerCase(), values),
-    fields: () => note("Note (optional)"),
-    done: (reply) => reply.definite ? `The command was ${reply.did}.`
-      : "Cancellation was requested. A running attempt may still take effect.",
-    ...more,
-  });
-  const [active, dead] = [ACTIVE.includes(state), state === "dead"];
-  return [
-    active && request("Cancel",
-      "No further attempt will start. One that is already running may still take effect. This cannot be undone."),
-    dead && request("Redrive", "It is executed again at the end of its lane, with the same id and no deadline.", {
-      fields: () => [
-        choice("I checked that no earlier attempt took effect", { type: "checkbox", name: "not_applied" }),
-        note("Note (optional)"),
-      ],
-      send: (values) => send("redrive", { ...values, not_applied: "not_applied" in values }),
-    }),
-    dead && request("Discard", "It becomes failed and will never be executed. This cannot be undone."),
-    (dead || state === "in-doubt" || (active && unsure)) && request("Resolve",
-      "This records what you found, and executes nothing. A wrong answer can lose or repeat the effect.", {
-        fields: () => [
-          finding("done", "It took effect: mark it as succeeded"),
-          !dead && finding("failed", "It did not take effect: make it a dead letter"),
-          note("Who checked, and how", true),
-        ],
-      }),
-  ];
+function selectionBar(cluster, filters, hasOtherPages) {
+  async function selectAll() {
+    const address = location.hash;
+    try {
+      const { rows, cursor } = await find(cluster, filters, SELECTED_MAX);
+      if (address !== location.hash) return;
+      if (cursor) announce(`At most ${count(SELECTED_MAX)} can be selected. Narrow the filters.`);
+      else select(rows, true);
+    } catch (error) {
+      announce(error.message);
+    }
+  }
+  return h("div.card.selection", { role: "group", "aria-label": "Selection" },
+    h("b", `${count(selection.size)} selected`),
+    hasOtherPages && h("button", { onclick: selectAll }, "Select all matches"),
+    h("button", { onclick: clearSelection }, "Clear"),
+    h("div.buttons", bulkActions(cluster, [...selection.values()], clearSelection)));
 }

@@ -46,12 +46,18 @@ function updateElement(node, next) {
     if (node.getAttribute(name) !== value) setAttribute(node, name, value);
   }
   for (const name of HANDLERS) node[name] = next[name];
+  if (node.type === "checkbox") node.checked = next.checked; // After a click, the attribute no longer decides.
   update(node, [...next.childNodes]);
 }
 
 export const muted = (...children) => h("span.muted", children);
 export const code = (text) => (text ? h("code", text) : null);
 export const badge = (text, tone = "") => h(`span.badge.${tone}`, text);
+export const STATE_TONES = {
+  committed: "", dispatched: "accent", "retry-wait": "warn", "in-doubt": "warn",
+  succeeded: "good", failed: "bad", dead: "bad", cancelled: "",
+};
+export const stateBadge = ({ state }) => badge(state, STATE_TONES[state] ?? "warn");
 export const section = (title, ...children) => h("section", h("h2", title), children);
 export const empty = (...children) => h("p.card.empty", children);
 export const href = (view, query) => `#${view}?${new URLSearchParams(query)}`;
@@ -75,6 +81,7 @@ export function table(rows, columns) {
 
 export const sum = (rows, field) => rows.reduce((total, row) => total + (row[field] ?? 0), 0);
 export const count = (number) => number?.toLocaleString("en") ?? "–";
+export const rate = (number) => count(number && Number(number.toFixed(number < 1 ? 2 : number < 10 ? 1 : 0)));
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 export const token = (value) => value && `${value.incarnation}.${value.term}`;
 export const shorten = (text) => (text?.length > 200 ? `${text.slice(0, 200)}…` : text);

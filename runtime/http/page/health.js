@@ -3,6 +3,8 @@
 import { code, commandLink, count, duration, h, link, plural, shorten } from "./dom.js";
 
 const LAG_ENTRIES_MAX = 10000;
+/** Worst first. */
+export const HEALTH_TONES = { failing: "bad", paused: "warn", degraded: "warn", unknown: "", ok: "good" };
 const BLOCKED_BECAUSE = {
   "in-doubt": "is in doubt",
   dead: "is a dead letter",
@@ -11,18 +13,38 @@ const BLOCKED_BECAUSE = {
   retrying: "is being retried",
 };
 
-/** Adds `up`, `leader` (a status, if it holds its lease), `best` (the best informed status) and the verdict. */
+/**
+ * Adds `up`, `leader` (a status, if it holds its lease), `best` (the best informed status), the lists `resources` and
+ * `sources`, and the verdict.
+ */
 export function assess(body) {
   const nodes = body.nodes.toSorted((a, b) => a.node_id.localeCompare(b.node_id, "en", { numeric: true }));
   const up = nodes.filter((node) => !node.error).sort((a, b) => b.term - a.term || b.applied_index - a.applied_index);
   const leader = up.find((node) => node.confirmed && node.term === up[0].term);
-  const cluster = { ...body, nodes, up, leader, best: leader ?? up[0] };
-  const findings = [...nodeFindings(cluster), ...resourceFindings(cluster), ...sourceFindings(cluster)]
+  const best = leader ?? up[0];
+  const [resources, sources] = [best.resources, best.sources ?? {}].map((each) => withHealth(each, leader));
+  const cluster = { ...body, nodes, up, leader, best, resources, sources };
+  const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...nodeFindings(cluster)]
     // Copies, because findings share elements and an element has one parent.
     .map((parts) => h("li", parts).cloneNode(true));
   let [tone, verdict] = findings.length ? ["warn", "Needs attention"] : ["good", "Healthy"];
+  if ([...resources, ...sources].some((each) => each.health.state === "failing")) [tone, verdict] = ["bad", "Failing"];
   if (!leader) [tone, verdict] = ["bad", cluster.best.leader ? "Leader unconfirmed" : "No leader"];
   return { ...cluster, findings, tone, verdict, consistency: leader ? null : "stale" };
+}
+
+/** Resources or sources as a list, worst first. Each has a `name` and a `health`. */
+function withHealth(byName, leader) {
+  const rank = ({ health }) => Object.keys(HEALTH_TONES).indexOf(health.state);
+  return Object.entries(byName).map(([name, each]) => ({ ...each, name, health: healthOf(each, leader) }))
+    .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name));
+}
+
+function healthOf({ health, pause, activation, state = activation, last_error }, leader) {
+  if (pause) return { ...health, state: "paused", since_ns: pause.since_ns };
+  if (health) return { ...health, stale: health.stale || !leader };
+  // Only a leader takes readings, and not if it runs an older version.
+  return { state: state === "unavailable" ? "failing" : "unknown", last_error };
 }
 
 export const lag = (node, { best }) => Math.max(0, best.commit_index - node.applied_index);
@@ -38,6 +60,10 @@ function* nodeFindings(cluster) {
     if (leader && node.leader !== leader.node_id) yield [name, " does not follow the leader."];
     if (lag(node, cluster) > LAG_ENTRIES_MAX) yield [name, ` is ${count(lag(node, cluster))} entries behind.`];
     for (const warning of node.tls?.warnings ?? []) yield [name, ": ", warning];
+    const { problems = [], needs_restart: settings = [], reload_error: refusal } = node.configuration ?? {};
+    for (const problem of problems) yield [name, ": ", shorten(problem)];
+    if (refusal) yield [name, " refused its last reload: ", shorten(refusal)];
+    if (settings.length) yield [name, " needs a restart to apply ", code(settings.join(", ")), "."];
     if (node.disk.low) yield [name, " is low on disk space."];
     if (node.state_digest?.differences) {
       yield ["The state of ", name, " differs from another node's: ", code("fencepost explain STATE_DIVERGED")];
@@ -51,12 +77,24 @@ function* nodeFindings(cluster) {
   }
 }
 
-function* resourceFindings({ leader, best }) {
-  for (const [resource, each] of Object.entries(best.resources)) {
-    const name = code(resource);
-    const list = (state, text) => link(text, "commands", { resource, state });
-    if (leader && each.activation !== "active") yield [name, ` is not active. ${shorten(each.last_error)}`];
+function* healthFindings({ leader, resources, sources }) {
+  for (const [prefix, rows] of [["", resources], ["Source ", sources]]) {
+    for (const { name, health, activation = "active" } of rows) {
+      if (!["ok", "unknown"].includes(health.state)) yield [prefix, code(name), ` is ${health.state}.`];
+      else if (leader && activation !== "active") yield [code(name), " is not active."];
+    }
+  }
+}
+
+function* backlogFindings({ best, resources, sources }) {
+  for (const each of resources) {
+    const name = code(each.name);
+    const list = (state, text) => link(text, "commands", { resource: each.name, state });
     if (each.guarantee_reason) yield [name, ` is only ${each.guarantee}: ${each.guarantee_reason}`];
+    const { missing_effects: missing, backlog } = each;
+    if (missing?.length) yield ["The service of ", name, " lacks ", code(missing.join(", ")), "."];
+    if (backlog?.used >= 1) yield [name, " has reached its backlog limit, and refuses new commands."];
+    else if (backlog?.warning) yield [name, ` has used ${Math.floor(100 * backlog.used)}% of its backlog limit.`];
     if (each.in_doubt) yield [name, " has ", list("in-doubt", `${plural(each.in_doubt, "command")} in doubt`), "."];
     if (each.dead) yield [name, " has ", list("dead", plural(each.dead, "dead letter")), "."];
     for (const lane of each.blocked_lanes?.lanes.slice(0, 3) ?? []) {
@@ -69,11 +107,7 @@ function* resourceFindings({ leader, best }) {
   for (const [resource, waiting] of Object.entries(best.undefined ?? {})) {
     yield [code(resource), " is undefined but has ", link(plural(waiting, "command"), "commands", { resource }), "."];
   }
-}
-
-function* sourceFindings({ best }) {
-  for (const [name, source] of Object.entries(best.sources ?? {})) {
-    if (source.state === "unavailable") yield ["Source ", code(name), ` is unavailable. ${shorten(source.last_error)}`];
-    if (source.refused) yield ["Source ", code(name), ` has ${plural(source.refused, "refused row")}.`];
+  for (const { name, refused } of sources) {
+    if (refused) yield ["Source ", code(name), ` has ${plural(refused, "refused row")}.`];
   }
 }

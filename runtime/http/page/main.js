@@ -2,7 +2,8 @@
 
 import { credential, get } from "./api.js";
 import { clusterView, sample } from "./cluster.js";
-import { commandsView, commandView } from "./commands.js";
+import { commandView } from "./command.js";
+import { commandsView, selection } from "./commands.js";
 import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
 import { assess } from "./health.js";
 import { scopesView } from "./scopes.js";
@@ -18,8 +19,9 @@ let failure = null; // Of the last request for the cluster.
 let route = null; // The view's name and query, and the data or error that it loaded.
 
 const denied = () => [401, 403].includes(failure?.status);
-// Rows must not move away while the viewer aims at one.
-const paused = () => Boolean(main.querySelector(".list a:hover, .list a:focus-visible"));
+// Rows must not move away while the viewer aims at one, or has selected some.
+const paused = () => selection.size > 0
+  || Boolean(main.querySelector(".list td :is(a, input):is(:hover, :focus-visible)"));
 
 /** Repeats `load` and hands its result to `accept`. Returns a function that restarts it, dropping answers under way. */
 function poller(load, accept, backoff) {
@@ -121,6 +123,8 @@ function navigate() {
     name: Object.hasOwn(VIEWS, name) ? name : "cluster",
     query: Object.fromEntries(new URLSearchParams(query.join("?"))),
   };
+  selection.clear();
+  document.querySelector("dialog").close();
   main.replaceChildren();
   render();
   refreshView();
@@ -129,7 +133,9 @@ function navigate() {
 main.addEventListener("submit", (event) => event.preventDefault());
 main.addEventListener("input", ({ target: { form } }) => {
   if (!form?.matches(".filters")) return;
-  route.query = Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+  const valueOf = ({ type, value }) => (type === "datetime-local" ? new Date(value).toJSON() : value);
+  route.query = Object.fromEntries([...form.elements].filter(valueOf).map((field) => [field.name, valueOf(field)]));
+  selection.clear();
   route.loaded = false;
   history.replaceState(null, "", href(route.name, route.query));
   refreshView(TYPING_MS);
@@ -140,6 +146,7 @@ addEventListener("hashchange", () => {
   scrollTo(0, 0);
 });
 addEventListener("changed", refresh);
+addEventListener("selected", render);
 document.addEventListener("visibilitychange", refresh);
 navigate();
 refreshCluster();

@@ -1,0 +1,20 @@
+import pytest_asyncio
+
+from .site import chromium
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def browser():
+    async with chromium() as launched:
+        yield launched
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def page(browser):
+    """Fails the test on a script error or a violation of the content security policy."""
+    errors = []
+    async with await browser.new_page(ignore_https_errors=True, timezone_id="Asia/Kolkata") as opened:
+        opened.on("pageerror", lambda error: errors.append(error.stack))
+        opened.on("console", lambda line: "Failed to load" in line.text or line.type != "error" or errors.append(line))
+        yield opened
+    assert errors == []
