@@ -115,6 +115,8 @@ class Ports:
     """Entered, on any thread, while the log or a snapshot is loaded."""
     tls_status: Callable[[], dict[str, Any]] = dict
     configuration_status: Callable[[], ConfigurationStatus] = ConfigurationStatus
+    configuration_checks: Callable[[], dict[str, Check]] = dict
+    """Further conditions of readiness."""
     handlers: tuple[object, ...] = ()
     """Further objects that serve admin methods."""
     core: Callable[..., Raft] = Raft
@@ -154,6 +156,7 @@ class AssembledNode:
         self.settings = settings
         self.clock = ports.clock
         self.tls_status = ports.tls_status
+        self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
         self._recover(ports)
         # Processes on copies of one directory have the same boot count; this tells them apart.
@@ -379,7 +382,8 @@ class AssembledNode:
     def readiness(self, resources: Mapping[str, Mapping[str, Any]]) -> dict[str, Check]:
         """``resources`` is ``effects.status()``, which most callers need anyway."""
         draining, low = self.service.draining, self.log_store.status().low
-        return readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
+        checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
+        return checks | self._configuration_checks()
 
     def disk_status(self) -> dict[str, Any]:
         status = self.log_store.status()

@@ -10,7 +10,6 @@ from dataclasses import replace
 from math import ceil
 from typing import Any
 
-from ..raft.api.status import Check
 from ..raft.core.options import SECOND, Options
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.effects.runtime import LocalRuntime
@@ -90,6 +89,7 @@ class ComposedNode(AssembledNode):
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
             configuration_status=self.reloader.status,
+            configuration_checks=self.reloader.readiness,
             handlers=(self.reloader,),
             machine=PlainLog() if parts.machine is None else parts.machine,
             while_loading=while_loading,
@@ -148,9 +148,6 @@ class ComposedNode(AssembledNode):
             {**dict.fromkeys(name for name in before.resources if name not in configuration.resources), **resources},
             {**dict.fromkeys(name for name in before.sources if name not in configuration.sources), **sources},
         )
-
-    def readiness(self, resources: Mapping[str, Mapping[str, Any]]) -> dict[str, Check]:
-        return super().readiness(resources) | self.reloader.readiness()
 
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
         """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""

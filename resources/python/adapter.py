@@ -60,6 +60,7 @@ class PythonResource(HandlerAdapter):
         await asyncio.get_running_loop().run_in_executor(self._runner.start(), self._runner.load)
 
     def take_over(self, previous: PythonResource) -> None:
+        """Keep track of handlers that outlived their attempt in the adapter that this one replaces."""
         self._runner.take_over(previous._runner)
 
     async def close(self) -> None:

@@ -56,6 +56,10 @@ class Provider(KeyedApi):
         return Counter(json.loads(row["payload"])["order"] for row in self.first.values() if row["effect"] == effect)
 
 
+async def phase_passes():
+    await asyncio.sleep(PHASE_S)
+
+
 def order(name, effect="charge"):
     return Command(f"{effect}-{name}", "payments", effect, "", json.dumps({"order": name}).encode())
 
@@ -115,11 +119,11 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
 
             provider.trouble = 429
             await sees(429, "degraded", "failing")
-            await asyncio.sleep(PHASE_S)
+            await phase_passes()
 
             provider.trouble = 503
             failing_since = await sees(503, "failing")
-            await asyncio.sleep(PHASE_S)
+            await phase_passes()
 
             provider.token, provider.trouble = "Bearer new", 0
             await sees(401, "failing")
@@ -147,7 +151,7 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
             assert (await run("node reload")).count("changed resources.payments\n") == 3
             await client.submit(order("order-0", "refund"), wait=Wait.COMMITTED)
             await client.submit(credit("during-the-pause"))
-            await asyncio.sleep(PHASE_S)
+            await phase_passes()
             assert (await payments())["health"]["state"] == "paused"
             assert len(provider.answers) == before_pause
 

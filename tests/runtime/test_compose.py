@@ -173,7 +173,7 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
                 for name in (follower, "n4"):
                     again = cluster.nodes[name]
                     assert again.loop.raft.configuration.voters == ("n1", "n2", "n3", "n4")
-                (warning,) = [line for line in logs if "other peers" in line["event"]]
+                (warning,) = [line for line in logs if "[peers] differs" in line["event"]]
                 assert warning["cluster"] == sorted({*first, "n4"} - {follower})
                 assert not (await client.submit(credit("after"))).replayed
                 await cluster.until(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)

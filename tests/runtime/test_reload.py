@@ -101,6 +101,7 @@ async def alone(tmp_path, monkeypatch):
     with ExitStack() as reserved:
         it = Alone(tmp_path, free_peer_addresses(["n1"], reserved=reserved)["n1"])
         yield it
+        sys.modules.pop("renamed_module", None)
         if handlers := sys.modules.pop("reloaded_handlers", None):
             handlers.release.set()
         await it.client.close()
@@ -255,6 +256,6 @@ async def test_a_node_with_a_broken_handler_starts_and_says_so_before_it_leads(a
     assert ("definitions" in status.readiness) is required
     assert [each["event"] for each in logs if each["log_level"] == "error"] == ["definition_unusable"]
 
-    (alone.folder / "reloaded_handlers.py").write_text(HANDLERS)
+    (alone.folder / "renamed_module.py").touch()
     await until(lambda: not alone.node.reloader.status().problems)
     assert "definitions" not in (await alone.status()).readiness

@@ -104,6 +104,7 @@ class SyncClient:
     get = _blocking(Client.get)
     commands = _iterating(Client.commands)
     status = _blocking(Client.status)
+    reload = _blocking(Client.reload)
     members = _blocking(Client.members)
     add_member = _blocking(Client.add_member)
     promote_member = _blocking(Client.promote_member)
