@@ -7,7 +7,6 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
-from math import ceil
 from typing import Any
 
 from ..raft.core.options import SECOND, Options
@@ -21,7 +20,7 @@ from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
 from ..raft.ports import Resource
 from ..raft.principal import Certificate
-from ..resources.common.registration import BURST_NS
+from ..resources.common.registration import burst_of
 from ..storage.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.client.api import Client
@@ -253,7 +252,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
             horizon_ns=each.dispatch_horizon_ns,
             on_dead=OnDead(each.on_dead_name),
             interval_ns=each.interval_ns or 0,
-            burst=each.burst or (ceil(BURST_NS / each.interval_ns) if each.interval_ns else 1),
+            burst=burst_of(each.interval_ns, each.burst),
         )
     return Settings(
         options=options,
@@ -262,7 +261,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         peers=configuration.peers,
         retry_policies={**retry, **parts.retry_policies},
         activation_policies={**activation, **parts.activation_policies},
-        dispatch_policies=dispatch,
+        dispatch_policies={**dispatch, **parts.dispatch_policies},
         retention=Retention(configuration.outbox.retention_ns, configuration.outbox.retention_count),
         on_end=checked_on_end(configuration, parts),
         segment_bytes=configuration.storage.segment_bytes,

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..raft.core.on_end import OnEndByEffect
-from ..raft.effects.policy import ActivationPolicy, RetryPolicy
+from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
 from ..raft.node.runner import BlockingRunner, ThreadRunner
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource
@@ -49,6 +49,7 @@ class Parts:
     resources: Mapping[str, Resource] = field(default_factory=dict)
     retry_policies: Mapping[str, RetryPolicy] = field(default_factory=dict)
     activation_policies: Mapping[str, ActivationPolicy] = field(default_factory=dict)
+    dispatch_policies: Mapping[str, DispatchPolicy] = field(default_factory=dict)
     on_end: OnEndByEffect = field(default_factory=dict)
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
     """Makes what effects run on, from the node's loop."""

@@ -34,7 +34,7 @@ class Finding(NamedTuple):
     """For a warning: the resource cannot work in the process that made the check."""
 
 
-def _parse_rate(value: Any, _folder: Path) -> int:
+def parse_rate(value: Any) -> int:
     """The time between two attempts, in nanoseconds."""
     found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*/\s*([0-9.]*)\s*([a-z]+)", str(value).strip().lower())
     if found and float(found[1]):
@@ -46,9 +46,13 @@ def _parse_rate(value: Any, _folder: Path) -> int:
 
 
 _RATE_UNITS = {"sec": "s", "second": "s", "min": "m", "minute": "m", "hour": "h", "day": "d"}
-RATE = Kind("rate", _parse_rate)
+RATE = Kind("rate", lambda value, _folder: parse_rate(value))
 BURST_NS = SECOND // 20
 """The default burst holds the attempts of this time, so that late timers do not lower the rate."""
+
+
+def burst_of(interval_ns: int | None, burst: int | None) -> int:
+    return burst or (ceil(BURST_NS / interval_ns) if interval_ns else 1)
 
 
 @dataclass(frozen=True, kw_only=True)

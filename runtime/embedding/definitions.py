@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
-from ...raft.effects.policy import ActivationPolicy, RetryPolicy
+from ...raft.core.errors import ConfigurationError
+from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns
+from ...resources.common.registration import burst_of, parse_rate
 from ...resources.python.adapter import HORIZON_NS, PythonEffect
 from .effects import Effect
 
@@ -57,6 +59,7 @@ class Attached:
     activation_timeout_s: Duration
     guarantee: Guarantee | None = None
     horizon_ns: int = HORIZON_NS
+    dispatch: DispatchPolicy = field(default_factory=DispatchPolicy)
 
     def activation_policy(self) -> ActivationPolicy:
         return ActivationPolicy(self.required, duration_ns(self.activation_timeout_s))
@@ -72,6 +75,17 @@ class Attached:
             # Left out by default, so that the definition equals that of versions without the argument.
             **({} if self.horizon_ns == HORIZON_NS else {"horizon_ns": self.horizon_ns}),
         }
+
+
+def rate_limited(name: str, rate: str | None, burst: int | None) -> DispatchPolicy:
+    """Raises :class:`ConfigurationError`."""
+    try:
+        interval_ns = 0 if rate is None else parse_rate(rate)
+    except ValueError as error:
+        raise ConfigurationError(f"resource {name!r}: {error}") from None
+    if burst is not None and (not interval_ns or burst < 1):
+        raise ConfigurationError(f"resource {name!r}: a burst is 1 or more, and needs a rate")
+    return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst))
 
 
 def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:

@@ -29,7 +29,7 @@ from ...transport.client.command import id_text
 from ..config import NodeConfiguration, retry_policy
 from ..operation_ids import new_operation_id
 from ..parts import Parts
-from .definitions import Attached, ResourceFactory, Retry, python_effect, runnable
+from .definitions import Attached, ResourceFactory, Retry, python_effect, rate_limited, runnable
 from .effects import Definer, Effect, result_type_of
 from .handle import Handle
 from .loops import Home, at_home
@@ -75,12 +75,16 @@ class Outbox:
         retry: Retry | None = None,
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
+        rate: str | None = None,
+        burst: int | None = None,
     ) -> None:
         """Add a resource whose effects are Python functions, registered with :meth:`effect`.
 
         ``guarantee`` is what the external system enforces: ``fenced``, ``keyed``, or ``naked``, which requires
         ``allow_duplicates``. For ``keyed``, ``horizon`` is how long after its first attempt a command may be retried
         (default 23 hours, 0 for no limit); keep it below the time for which the other side remembers a key.
+
+        ``rate``, such as ``"20/s"``, limits the attempts, retries included. ``burst`` of them may start at once.
 
         Raises :class:`ConfigurationError`.
         """
@@ -109,9 +113,8 @@ class Outbox:
                 around=self._around,
             )
 
-        self._attach(
-            name, Attached(make, retry or Retry(), required, activation_timeout_s, Guarantee(guarantee), horizon_ns)
-        )
+        declared = (Guarantee(guarantee), horizon_ns, rate_limited(name, rate, burst))
+        self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, *declared))
         self._concurrency[name] = concurrency
 
     def sqlite(
@@ -148,9 +151,13 @@ class Outbox:
         retry: Retry | None = None,
         required: bool = True,
         activation_timeout_s: Duration = 30.0,
+        rate: str | None = None,
+        burst: int | None = None,
     ) -> None:
-        """Add a custom :class:`Resource`. The node calls ``make(cluster_id)`` when it starts."""
-        self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s))
+        """Add a custom :class:`Resource`. The node calls ``make(cluster_id)`` when it starts. The other arguments are
+        those of :meth:`handlers`."""
+        dispatch = rate_limited(name, rate, burst)
+        self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, dispatch=dispatch))
 
     def _attach(self, name: str, attached: Attached) -> None:
         self._check_open()
@@ -422,6 +429,7 @@ class Outbox:
                 for name, effect in effects.items()
                 if effect.on_end is not None
             },
+            dispatch_policies={name: each.dispatch for name, each in self._attached.items()},
             runtime=self._runtime,
             definitions=self._described(),
         )
