@@ -43,6 +43,5 @@ async def test_a_reload_needs_the_right_to_operate_and_is_audited(tmp_path):
             async with http.cluster.http("n1", token=await http.cluster.token(name, role)) as caller:
                 with capture_logs() as logs:
                     assert (await caller.post("/v1/node/reload")).status_code == status
-        (line,) = [each for each in logs if each["event"] == "audit" and each["method"] == "node.reload"]
-        assert line["outcome"] == "ok"
-        assert "oncall" in line["principal"]
+        (line,) = [each for each in logs if each["event"] == "audit" and each["outcome"] == "ok"]
+        assert (line["method"], line["principal"]) == ("node.reload", "token oncall")
