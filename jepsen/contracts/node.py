@@ -21,7 +21,7 @@ from ...raft.core.token import FencingToken
 from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from .steps import Ended, Stepper
-from .world import ClaimedEffect, NodeHandle
+from .world import ClaimedEffect, NodeHandle, NotShown
 
 RESOURCE = "contract"
 
@@ -98,6 +98,8 @@ class Node:
         self.is_handler = False
         self.forwards_claims = True
         """Whether claims reach the external system."""
+        self.not_shown: NotShown | None = None
+        """Why the world cannot make this node, if it has said so."""
         self._make = make
         self._effect = effect
         self._guarantee = guarantee
@@ -165,7 +167,11 @@ class Node:
         return call
 
     async def _open(self) -> None:
-        handle = self._make()
+        try:
+            handle = self._make()
+        except NotShown as error:
+            self.not_shown = error
+            return
         self.is_handler = not hasattr(handle, "execute")
         resource = cast("Resource", handle)
         if self.is_handler:

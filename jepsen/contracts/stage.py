@@ -108,6 +108,8 @@ class Stage:
         )
         self._after.callback(node.close)
         reply = node.open()
+        if node.not_shown is not None:
+            raise node.not_shown
         if reply.status is not Status.DONE:
             raise Broken(f"a node's handle could not be opened: {reply}")
         return node

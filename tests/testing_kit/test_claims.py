@@ -126,3 +126,16 @@ def test_a_hook_that_does_not_compare_is_found(claims: Pass, passes: Pass, cell:
     violated = {each.cell for each in report.violated}
     assert cell in violated
     assert claims is nothing or violated == {cell}
+
+
+def test_world_without_foreign_is_not_shown() -> None:
+    class Alone(Claimed):
+        foreign = World.foreign
+
+    assert [cell.verdict for cell in found(Alone, only="wrong-cluster").cells] == ["not shown"]
+
+
+@pytest.mark.endure
+def test_handler_is_crashed_while_it_holds_a_lock() -> None:
+    (cell,) = found(Claimed, only="crash-before", steps_max=3).cells
+    assert (cell.verdict, cell.note) == ("held", "at 2 of its steps")  # The last step comes after the effect.
