@@ -11,6 +11,13 @@ tls     the same over HTTPS, for the bare client too
 proxy   the http kind through `fencepost proxy`; the bare client calls the API directly
 python  a keyed Python handler that calls the API with aiohttp
 nats    the nats kind, into a stream on disk
+
+Two more kinds call `fencepost worker`, with signed calls. Their handlers take the delay themselves, and the column of
+the bare client shows the limit: the handlers that can run at once, divided by the delay.
+
+service  async handlers on one worker
+block1   handlers that block one of a worker's 16 threads, behind a load balancer
+block2   the same on two workers; a last line gives its rate as a multiple of block1's
 """
 
 from __future__ import annotations
@@ -37,6 +44,7 @@ import nats
 import uvloop
 from aiohttp import web
 
+from benchmarks import workers
 from benchmarks.load import processor_s
 from benchmarks.rounds import alternate, machine
 from fencepost import Command
@@ -53,20 +61,23 @@ class Row(NamedTuple):
     kind: str
     at_once: int
     delay_ms: int
+    workers: int = 0
 
 
 ROWS = (
     *(Row("http", *shape) for shape in ((16, 0), (64, 20), (256, 100), (1000, 500))),
     *(Row(kind, 256, 100) for kind in ("tls", "proxy", "python")),
     Row("nats", 16, 0),
+    Row("service", 256, workers.DELAY_MS, 1),
+    *(Row(f"block{count}", 64, workers.DELAY_MS, count) for count in (1, 2)),
 )
 
 
 class Target(NamedTuple):
     definition: str
     """The keys of the resource's table."""
-    call: Call
-    """One call by the bare client."""
+    call: Call | None
+    """One call by the bare client, if there is one."""
     received: Callable[[], Awaitable[int]]
     """How many different ids have arrived. Raises if the API has received one twice."""
 
@@ -176,6 +187,34 @@ async def stream(folder: Path, _: Row) -> AsyncIterator[Target]:
             )
 
 
+@asynccontextmanager
+async def service(folder: Path, row: Row) -> AsyncIterator[Target]:
+    blocks, calls = row.kind != "service", folder / "calls"
+    # The workers and the nodes inherit these.
+    os.environ["BENCH_CALLS"] = str(calls)
+    os.environ["BENCH_SECRET"] = os.environ["FENCEPOST_WORKER_SECRET"] = os.urandom(16).hex()
+    command = [*node_command(), "worker", f"benchmarks.workers:{'blocking' if blocks else 'waiting'}", "--listen"]
+    async with AsyncExitStack() as stack:
+        ports = []
+        for number in range(row.workers):
+            worker = Program(folder, f"worker{number}", lambda port: [*command, f"127.0.0.1:{port}"])
+            ports.append((await stack.enter_async_context(worker)).port)
+        front = ports[0]
+        if blocks:
+            source = f"import uvloop, benchmarks.workers as w; uvloop.run(w.balance({{}}, {ports}))"
+            balancer = Program(folder, "balancer", lambda port: [sys.executable, "-c", source.format(port)])
+            front = (await stack.enter_async_context(balancer)).port
+
+        async def received() -> int:
+            ids = calls.read_text().split()
+            if len(set(ids)) != len(ids):
+                raise RuntimeError(f"the handlers were called {len(ids)} times with only {len(set(ids))} ids")
+            return len(ids)
+
+        keys = f'url = "http://127.0.0.1:{front}"\nsecret_env = "BENCH_SECRET"\neffects.charge = {{}}\n'
+        yield Target(f'kind = "service"\nguarantee = "keyed"\n{keys}', None, received)
+
+
 async def drive(
     call: Call, target: Target, callers: int, row: Row, seconds: float, processes: list[int]
 ) -> tuple[float, float]:
@@ -204,8 +243,9 @@ async def drive(
 
 async def measure(row: Row, seconds: float, *, bare: bool) -> tuple[float, float]:
     with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as name:
-        async with (stream if row.kind == "nats" else api)(Path(name), row) as target:
+        async with (service if row.workers else stream if row.kind == "nats" else api)(Path(name), row) as target:
             if bare:
+                assert target.call is not None
                 return await drive(target.call, target, row.at_once, row, seconds, [])
             definitions = f"[resources.api]\nconcurrency = {row.at_once}\n{target.definition}"
             async with LocalCluster(Path(name) / "cluster", cluster_id="bench", definitions=definitions) as cluster:
@@ -224,6 +264,11 @@ async def measure(row: Row, seconds: float, *, bare: bool) -> tuple[float, float
                     return await drive(submit, target, 2 * row.at_once, row, seconds, nodes)
 
 
+def limit(row: Row) -> float:
+    """The rate of a row with workers, if nothing but its handlers took any time."""
+    return (row.at_once if row.kind == "service" else row.workers * workers.THREADS) / (row.delay_ms / 1000)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
@@ -233,14 +278,20 @@ def main() -> None:
     arguments = parser.parse_args()
     print(machine())
     print("kind    at once  delay ms   bare/s  fencepost/s  ratio  CPU of the nodes, us a command")
+    rates = {}
     for row in ROWS:
         if row.kind not in (arguments.only or row.kind).split(",") or arguments.at_once not in (None, row.at_once):
             continue
-        contenders = {bare: partial(measure, row, arguments.seconds, bare=bare) for bare in (True, False)}
+        sides = (False,) if row.workers else (True, False)
+        contenders = {bare: partial(measure, row, arguments.seconds, bare=bare) for bare in sides}
         results = uvloop.run(alternate(contenders, arguments.rounds))
-        (bare, _), (ours, used_us) = (map(statistics.median, zip(*each, strict=True)) for each in results.values())
+        ours, used_us = map(statistics.median, zip(*results[False], strict=True))
+        bare = limit(row) if row.workers else statistics.median(rate for rate, _ in results[True])
+        rates[row.kind] = ours
         figures = f"{bare:>8,.0f} {ours:>12,.0f} {ours / bare:>6.2f} {used_us:>6,.0f}"
         print(f"{row.kind:<7} {row.at_once:>7} {row.delay_ms:>9} {figures}", flush=True)
+    if "block1" in rates and "block2" in rates:
+        print(f"two workers: {rates['block2'] / rates['block1']:.2f} times one")
 
 
 if __name__ == "__main__":

@@ -84,8 +84,9 @@ def test_http_is_measured_beside_the_gateway() -> None:
 
 @pytest.mark.servers
 def test_calls_to_an_api_are_measured_beside_a_bare_client() -> None:
-    text = run("benchmarks.effects", "--rounds", "1", "--seconds", "0.3", "--only", "tls,nats")
-    assert [line.split()[:3] for line in text.splitlines()[2:]] == [["tls", "256", "100"], ["nats", "16", "0"]]
+    text = run("benchmarks.effects", "--rounds", "1", "--seconds", "0.3", "--only", "tls,nats,block2")
+    rows = [line.split()[:3] for line in text.splitlines()[2:]]
+    assert rows == [["tls", "256", "100"], ["nats", "16", "0"], ["block2", "64", "100"]]
 
 
 async def test_rounds_alternate_wait_for_quiet_and_discard_disturbed_runs(monkeypatch: pytest.MonkeyPatch) -> None:
