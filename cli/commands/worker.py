@@ -9,7 +9,7 @@ from ..app import Session, run_async, subcommand
 
 
 @subcommand(
-    examples=("fencepost worker shop.effects:outbox", "fencepost worker shop.effects:outbox --listen 0.0.0.0:7300"),
+    examples=("fencepost worker shop.effects:outbox", "fencepost worker shop.effects:outbox --listen 127.0.0.1:7301"),
     short_help="Serve an outbox's handlers to a cluster.",
     help="Serve the handlers of an Outbox, which a cluster calls through resources of kind service. An address "
     "beyond loopback needs a secret in FENCEPOST_WORKER_SECRET, or in the file that FENCEPOST_WORKER_SECRET_FILE "

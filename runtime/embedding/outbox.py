@@ -16,6 +16,7 @@ from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.on_end import OnEnd
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext
+from ...raft.logs import get_logger
 from ...raft.metadata import check_metadata
 from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
 from ...raft.ports import Guarantee, Resource
@@ -391,6 +392,9 @@ class Outbox:
 
     def _runner(self, name: str) -> HandlerRunner:
         effects = self._effects.get(name, {})
+        if unused := sorted(key for key, each in effects.items() if each.on_end or each.retry):
+            step = "set on_end and the retry policy in the cluster's definition of the resource"
+            get_logger("fencepost.worker").warning("options_unused", resource=name, effects=unused, next_step=step)
         return HandlerRunner(
             name,
             {key: python_effect(each, threads=True) for key, each in effects.items() if each.is_handler},

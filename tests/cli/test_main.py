@@ -57,7 +57,7 @@ SPECIFIED = {
     "cluster init", "cluster transfer-leader", "cluster step-down", "node start", "node check-config", "member list",
     "member config", "member add", "member promote", "member remove", "status", "submit", "command list",
     "command show", "command watch", "command cancel", "command redrive", "command resolve", "command discard",
-    "resource list", "resource fences", "resource claim", "resource mode", "proxy", "wait",
+    "resource list", "resource fences", "resource claim", "resource mode", "proxy", "worker", "wait",
     "check live", "check ready", "check lag", "check fences", "check quorum-critical", "cluster events",
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
@@ -199,6 +199,9 @@ def test_help_opens_with_two_examples_that_work(
 
     monkeypatch.setattr(fencepost.runtime.process, "run_node", run_node)
     monkeypatch.setattr(fencepost.runtime.proxy.serving, "run_proxy", run_proxy)
+    if path == ("worker",):
+        monkeypatch.setattr("fencepost.runtime.worker.serving.load_outbox", lambda target: target)
+        monkeypatch.setattr("fencepost.runtime.worker.serving.run_worker", lambda outbox, _: run_node(outbox))
     examples = examples_of(path)
     assert len(examples) == 2
     for number, example in enumerate(examples):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
@@ -11,9 +13,15 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.servers import find_program
+from fencepost.raft.ports import AttemptStatus, Found
+from fencepost.resources.service.adapter import ServiceEffect
 
+from ..house.tree import ROOT
+from ..resources.subjects import attempt_of, token
 from ..waiting import eventually_async
-from .processes import SECRET, WorkerProcess
+from .processes import SECRET, WorkerProcess, worker_command
+from .serving import execute, leader
 
 pytestmark = pytest.mark.endure
 
@@ -95,3 +103,42 @@ async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
             await client.submit(Command("k", "shop", "charge", "", {"cents": 1, "kill": True}), wait=Wait.COMMITTED)
             await reached("k", "in-doubt")
     assert (tmp_path / "charges").read_text().split() == ["a", "k"]
+
+
+@pytest.mark.parametrize(
+    ("source", "listen", "message"),
+    [
+        (RELEASE_1, "0.0.0.0:PORT", "needs a secret"),
+        (RELEASE_1, "PORT", "is not an address"),
+        ("import absent", "127.0.0.1:PORT", "No module named 'absent'"),
+        ("outbox = 1", "127.0.0.1:PORT", "is not an Outbox"),
+        (RELEASE_1, "127.0.0.1:PORT", "cannot listen"),
+    ],
+    ids=["exposed", "address", "import", "type", "port taken"],
+)
+def test_worker_refuses_to_start(tmp_path: Path, source: str, listen: str, message: str) -> None:
+    (tmp_path / "effects.py").write_text(source)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("FENCEPOST_")}
+    with socket.create_server(("127.0.0.1", 0)) as taken:  # So even a faulty worker cannot listen.
+        command = worker_command(listen.replace("PORT", str(taken.getsockname()[1])))
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, message in " ".join(done.stderr.split())) == (2, True), done.stderr
+
+
+@pytest.mark.servers
+async def test_worker_in_node_js(tmp_path: Path) -> None:
+    command = [find_program("node", "nodejs", package="nodejs"), str(ROOT / "examples/node-worker/worker.mjs")]
+    worker = WorkerProcess(tmp_path, lambda port: [*command, str(port)])
+    effects = {"charge": ServiceEffect(), "refund": ServiceEffect()}
+    async with worker, leader(worker.url, effects=effects, secrets=["an-older-shared-secret", SECRET]) as resource:
+        await resource.claim(token(1), "n1")
+        assert resource.missing_effects == {"refund"}
+        assert (await resource.query(attempt_of({}, effect="charge"))).found is Found.NOT_APPLIED
+        for _ in range(2):
+            assert (await execute(resource, {"cents": 5}, effect="charge")).result == b'{"cents":5,"number":1}'
+        assert (await resource.query(attempt_of({}, effect="charge"))).found is Found.APPLIED
+        assert (await execute(resource, {"cents": -1}, "b", effect="charge")).status is AttemptStatus.FAILED
+        assert (await execute(resource, None, "c", effect="charge")).status is AttemptStatus.UNKNOWN
+        assert (await execute(resource, {}, "d", effect="refund")).status is AttemptStatus.NOT_ATTEMPTED
+        async with leader(worker.url, effects=effects, secrets=["an-older-shared-secret"]) as unsigned:
+            assert (await execute(unsigned, {"cents": 5}, "e", effect="charge")).status is AttemptStatus.NOT_ATTEMPTED

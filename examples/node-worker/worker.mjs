@@ -1,0 +1,47 @@
+// A worker for a keyed resource of kind service (docs/resources/service-protocol.md).
+// Run it with: FENCEPOST_WORKER_SECRET=... node worker.mjs PORT
+import { createHmac, timingSafeEqual } from "node:crypto";
+import { createServer } from "node:http";
+import { buffer } from "node:stream/consumers";
+
+const secrets = (process.env.FENCEPOST_WORKER_SECRET ?? "").split(/[\s,]+/).filter(Boolean);
+const charges = new Map(); // Stands in for a payment API that remembers idempotency keys.
+
+const effects = {
+  charge: {
+    execute({ operation_id, payload }) {
+      if (!(payload.cents > 0)) return { outcome: "failed", error: "cents must be positive" };
+      if (!charges.has(operation_id)) charges.set(operation_id, { number: charges.size + 1, cents: payload.cents });
+      return { outcome: "done", result: charges.get(operation_id) };
+    },
+    query({ operation_id }) {
+      const result = charges.get(operation_id);
+      return result ? { outcome: "done", result } : { outcome: "not_applied" };
+    },
+  },
+};
+
+function isSigned(body, header = "") {
+  const given = header.split(",").map((each) => Buffer.from(each.trim(), "hex"));
+  const expected = secrets.map((secret) => createHmac("sha256", secret).update(body).digest());
+  return expected.some((ours) => given.some((each) => each.length === ours.length && timingSafeEqual(each, ours)));
+}
+
+async function answer(request) {
+  const body = await buffer(request);
+  const call = isSigned(body, request.headers["fencepost-signature"]) && JSON.parse(body);
+  if (!call || Math.abs(call.time - Date.now() / 1000) > 300) {
+    return [401, { outcome: "not_attempted", error: "the signature or the time is wrong" }];
+  }
+  if (call.action === "describe") {
+    return [200, { outcome: "done", effects: Object.fromEntries(Object.keys(effects).map((name) => [name, {}])) }];
+  }
+  if (!Object.hasOwn(effects, call.command?.effect)) return [200, { outcome: "missing" }];
+  return [200, await effects[call.command.effect][call.action](call.command)];
+}
+
+createServer({ keepAliveTimeout: 620_000 }, async (request, response) => {
+  const [status, reply] = await answer(request).catch((error) => [200, { outcome: "unknown", error: String(error) }]);
+  response.writeHead(status, { "Content-Type": "application/json" });
+  response.end(JSON.stringify({ call: request.headers["fencepost-call"], ...reply }));
+}).listen(Number(process.argv[2]), "127.0.0.1");
