@@ -1,6 +1,6 @@
 """A payment provider's bad day, on three real nodes under load, handled from the command line.
 
-FENCEPOST_INCIDENT_S sets how long each phase lasts.
+INCIDENT_PHASE_S sets how long each phase lasts.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from .support import LEDGER, Load, command, credit, on_every_node, share_definit
 
 pytestmark = pytest.mark.endure
 
-PHASE_S = float(os.environ.get("FENCEPOST_INCIDENT_S", "3"))
+PHASE_S = float(os.environ.get("INCIDENT_PHASE_S", "3"))
 ORDERS_PER_S = 100
 SEEN_WITHIN_S = 5
 
