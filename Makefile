@@ -71,6 +71,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.leases
 	$(PY) -m benchmarks.sources
 	$(PY) -m benchmarks.growth
+	$(PY) -m benchmarks.backlog
 	$(PY) -m benchmarks.large
 
 coverage: $(VENV)/dev.stamp

@@ -51,6 +51,7 @@ from ..raft.node.purging import DiskPurger
 from ..raft.node.readiness import readiness
 from ..raft.node.runner import BlockingRunner
 from ..raft.node.service import ClientService
+from ..raft.node.snapshot_pacing import SnapshotPacer
 from ..raft.node.snapshots import SnapshotKeeper
 from ..raft.outbox.codec import Retention
 from ..raft.outbox.machine import OutboxMachine
@@ -236,6 +237,7 @@ class AssembledNode:
         self.gate = Gate(loop, self.service)
         loop.observe(self.levels)
         loop.observe(self.gate)
+        loop.observe(SnapshotPacer(loop, self.machine))
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
@@ -363,6 +365,7 @@ class AssembledNode:
             machine=self.machine,
             leader_address=address,
             require_level=self.levels.require,
+            limits=effects.limits,
             handlers=handlers,
         )
 

@@ -17,6 +17,7 @@ from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock, SystemRandomness
+from ..raft.outbox.backlog import Limits
 from ..raft.outbox.codec import Retention
 from ..raft.ports import Resource
 from ..raft.principal import Certificate
@@ -253,6 +254,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
             on_dead=OnDead(each.on_dead_name),
             interval_ns=each.interval_ns or 0,
             burst=burst_of(each.interval_ns, each.burst),
+            limits=Limits(each.max_pending, each.max_pending_bytes),
         )
     return Settings(
         options=options,

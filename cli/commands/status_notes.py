@@ -146,6 +146,7 @@ def warnings(answers: Answers) -> Iterator[str]:
                 yield f"the service of resource {name} lacks these effects, whose commands wait: {', '.join(missing)}"
     newest = best_informed(nodes)
     yield from guarantee_warnings(newest)
+    yield from backlog_warnings(newest)
     yield from clock_warnings(newest)
     known = {peer: link.client_address for each in nodes for peer, link in each.peers.items() if link.client_address}
     for node in members_in(newest):
@@ -157,6 +158,17 @@ def guarantee_warnings(status: Status) -> Iterator[str]:
     for name, each in status.resources.items():
         if reason := each.guarantee_reason:
             yield f"the guarantee of resource {name} is {each.guarantee}: {reason}"
+
+
+def backlog_warnings(status: Status) -> Iterator[str]:
+    for name, each in status.resources.items():
+        if (backlog := each.backlog) and backlog.warning:
+            refused = "are" if backlog.used >= 1 else "will be"
+            yield (
+                f"the backlog of resource {name} is at {int(backlog.used * 100)}% of its limit ({each.pending:,} "
+                f"commands, {backlog.payload_bytes + backlog.scheduled_bytes:,} bytes), at which new commands "
+                f"{refused} refused; find out why they wait, or raise max_pending or max_pending_size"
+            )
 
 
 def clock_warnings(status: Status) -> Iterator[str]:

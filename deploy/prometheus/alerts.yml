@@ -60,6 +60,11 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "Resource {{ $labels.resource }} has been paused for over fifteen minutes"}
+      - alert: FencepostBacklogNearLimit
+        expr: max by (job, resource) (fencepost_resource_backlog_ratio) >= 0.75
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "Resource {{ $labels.resource }} will soon refuse new commands"}
       - alert: FencepostCommandsInDoubt
         expr: max by (job, resource) (fencepost_commands{state="in-doubt"}) > 0
         for: 5m

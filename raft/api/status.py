@@ -50,6 +50,22 @@ class BlockedLanes(Struct):
     lanes: list[BlockedLane]
 
 
+class BacklogStatus(Struct, kw_only=True):
+    """A resource's unfinished commands. Those that were scheduled for later are counted apart, against the same limits.
+
+    `used` is the highest share of a limit. From 0.75 `warning` is set, and from 1 new commands are refused as BUSY.
+    """
+
+    commands: int
+    payload_bytes: int
+    scheduled: int
+    scheduled_bytes: int
+    max_commands: int
+    max_bytes: int
+    used: float
+    warning: bool
+
+
 class ResourceStatus(Struct, kw_only=True):
     kind: str
     guarantee: str
@@ -61,6 +77,7 @@ class ResourceStatus(Struct, kw_only=True):
     required: bool
     token: Token | None
     pending: int
+    backlog: BacklogStatus | None = None
     in_flight: int
     blocked_lanes: BlockedLanes | UnsetType = UNSET
     dead: int

@@ -19,7 +19,9 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
     newest = 0 if state.snapshot is None else state.snapshot.last_index
     by_entries = options.snapshot_entries and applied - newest >= options.snapshot_entries
     by_bytes = options.snapshot_bytes and state.applied_bytes >= options.snapshot_bytes
-    if by_entries or by_bytes:
+    floor_entries, floor_bytes = state.snapshot_floor
+    worthwhile = applied - newest >= floor_entries or state.applied_bytes >= floor_bytes
+    if (by_entries or by_bytes) and worthwhile:
         ask_for_snapshot(state)
 
 

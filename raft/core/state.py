@@ -151,6 +151,8 @@ class RaftState:
         """``Effects.take_snapshot`` was given out and is not answered."""
         self.snapshot_again_at = 0
         """After one that could not be taken: not before this time, monotonic nanoseconds."""
+        self.snapshot_floor = (0, 0)
+        """Set by the node while snapshots are costly: none is due before this many entries or this many bytes."""
         self.applied_bytes = 0
         """Payload bytes applied since the newest snapshot."""
         if older is not None:

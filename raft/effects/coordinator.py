@@ -16,6 +16,7 @@ from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.on_end import OnEndByEffect
 from ..core.token import FencingToken
 from ..logs import get_logger
+from ..outbox.backlog import Limits
 from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
@@ -28,6 +29,7 @@ from .batch import checked_fence, text_of
 from .context import Definition, EffectsContext, ManagedResource
 from .explanations import own_reason, pause_warnings
 from .late_successes import LateSuccesses
+from .limits import backlog_status
 from .measures import ResourceMeasures
 from .modes import ModeCalls, seen_json
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
@@ -253,6 +255,7 @@ class EffectsCoordinator:
                 "required": self._managed[name].activation_policy.required,
                 "token": None,
                 "pending": len(self._machine.pending.get(name, ())),
+                "backlog": to_wire(backlog_status(self._machine, name, self._managed[name].dispatch_policy.limits)),
                 "in_flight": 0,
                 "blocked_lanes": {"count": 0, "lanes": []},
                 "dead": counts.get(OperationState.DEAD, 0),
@@ -305,6 +308,10 @@ class EffectsCoordinator:
     def now_ns(self) -> int:
         """Cluster time. A follower knows only that of its last applied entry."""
         return self._node_loop.cluster_time_ns() if self._tenure else self._machine.cluster_time_ns
+
+    def limits(self, name: str) -> Limits | None:
+        managed = self._managed.get(name)
+        return None if managed is None else managed.dispatch_policy.limits
 
     def has_resource(self, name: str) -> bool:
         return name in self._resources

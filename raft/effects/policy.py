@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from ..outbox.backlog import Limits
 from ..outbox.codec import OutcomeRow
 from ..outbox.operation import Operation, OperationState
 from ..outbox.transitions import Verdict
@@ -73,6 +74,7 @@ class DispatchPolicy:
     """The rate limit, as the mean time between two attempts; 0 for none."""
     burst: int = 1
     """How many attempts the rate limit lets start at once after a quiet time."""
+    limits: Limits = field(default_factory=Limits)
 
     def is_past_horizon(self, operation: Operation, cluster_time_ns: int) -> bool:
         """Whether the resource could mistake another attempt for a new operation."""

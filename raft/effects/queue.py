@@ -132,8 +132,8 @@ class DispatchQueue:
         if self._dead_blocks and operation.lane:
             self._dead.setdefault(operation.lane, {})[operation.index] = operation
 
-    def redriven(self, operation: Operation) -> None:
-        """Move a redriven dead letter to the end of its lane."""
+    def redriven(self, operation: Operation, *, offer: bool = True) -> None:
+        """Move a redriven command to the end of its lane. Without ``offer`` it only leaves its old place."""
         if operation.lane in self._dead:
             self._unblock(operation)
         lane = self._lanes.get(operation.lane)
@@ -143,7 +143,8 @@ class DispatchQueue:
         if operation.lane in self._standing:
             self._standing.discard(operation.lane)
             self._enter_lane(operation.lane)
-        self.offer(operation)
+        if offer:
+            self.offer(operation)
 
     def retried(self, operation: Operation) -> None:
         """An operator wants it tried now, and its time may have moved. Its earlier heap item stays, and is harmless."""

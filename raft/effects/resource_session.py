@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
+from itertools import takewhile
 from typing import Any
 
 from ..api.health import Health
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ..logs import get_logger
 from ..outbox.codec import Activation
-from ..outbox.operation import Operation
+from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Fence
 from .activation import ActivationState
 from .authority import Authority
@@ -20,10 +21,12 @@ from .context import EffectsContext
 from .dispatcher import Dispatcher
 from .explanations import in_words, oldest_due
 from .in_doubt import InDoubtResolver
-from .policy import STEP_DOWNS_MAX
+from .limits import BacklogWatch
+from .policy import STEP_DOWNS_MAX, OnDead
 from .proposing import propose
 from .pruning import Pruner
 from .queue import due_of
+from .scans import Scan, in_slices
 from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")
@@ -61,6 +64,7 @@ class ResourceSession:
         self.resolver = InDoubtResolver(context, managed, authority, self._may_query, self._trouble)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self.enter(ActivationState.ELECTED)
+        self.filling = False
         self.filled = False
         """The queue has been filled from the replicated state, so new commands must be offered to it."""
         self.claiming = False
@@ -75,6 +79,7 @@ class ResourceSession:
         """The resource must not be used, so it is not claimed."""
         self._reloaded = False
         """It follows a reload, and has neither become active nor failed yet."""
+        self._backlog_watch = BacklogWatch(name, context.machine, managed.dispatch_policy.limits)
         self._was_paused = False
         self._assess_at_ns = 0
 
@@ -82,14 +87,27 @@ class ResourceSession:
         self.state = state
         self._managed.measures.entered(state)
 
-    def fill(self) -> None:
-        self.filled = True
-        for operation in self._context.machine.dead.get(self.name, {}).values():
-            self.dispatcher.queue.died(operation)
-        for operation in self._context.machine.pending.get(self.name, {}).values():
-            self.dispatcher.queue.offer(operation)
-            if operation.error:  # The resource may still be in the trouble that the previous leader had with it.
-                self.dispatcher.throttle.start_slowly()
+    def fill(self) -> Scan:
+        """Fill the queue from the replicated state. Commands that arrive meanwhile are taken in further rounds."""
+        self.filling, machine = True, self._context.machine
+        blocks = self._managed.dispatch_policy.on_dead is OnDead.BLOCK
+        for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
+            for operation in part:
+                if operation.state is OperationState.DEAD:
+                    self.dispatcher.queue.died(operation)
+            yield len(part)
+        unread: Collection[Operation] = machine.pending.get(self.name, {}).values()
+        while unread:
+            last_place = machine.last_applied
+            for part in in_slices(unread):
+                for operation in part:
+                    if operation.place <= last_place and operation.state not in TERMINAL:
+                        self.dispatcher.queue.offer(operation)
+                    if operation.error:  # The resource may still be in the trouble that the previous leader had.
+                        self.dispatcher.throttle.start_slowly()
+                yield len(part)
+            unread = _placed_after(machine.pending[self.name], last_place)
+        self.filling, self.filled = False, True
 
     def activate(self, draining: bool) -> bool:
         """Called when the activation entry is applied. Returns whether the resource became active."""
@@ -101,7 +119,8 @@ class ResourceSession:
             self.dispatcher.resume()
         self._managed.step_downs = self._assess_at_ns = 0
         self._cancel_timers()
-        self.resolver.consider(self._context.machine.pending.get(self.name, {}).values())
+        backlog = self._context.machine.backlogs.get(self.name)
+        self.resolver.consider(backlog.in_state(OperationState.IN_DOUBT) if backlog else ())
         _LOG.info("resource active", **self._log_fields)
         return True
 
@@ -169,6 +188,7 @@ class ResourceSession:
 
     def _assess(self, now_ns: int) -> None:
         self._assess_at_ns = now_ns + ASSESS_NS
+        self._backlog_watch.check()
         throttle, waiting = self.dispatcher.throttle, bool(self._context.machine.pending.get(self.name))
         unreachable = bool(self.last_error) and not self._is_active()
         self.dispatcher.health.update(
@@ -188,7 +208,7 @@ class ResourceSession:
         return health
 
     def retry_now(self, operation: Operation) -> None:
-        if self.filled:
+        if self.filled or self.filling:
             self.dispatcher.queue.retried(operation)
         self.dispatcher.throttle.probe_now()
 
@@ -317,3 +337,7 @@ class ResourceSession:
         if step_down:
             self._managed.step_downs += 1
             self._context.node_loop.step_down(f"required resource {self.name} is not active: {self.last_error}")
+
+
+def _placed_after(pending: dict[int, Operation], place: int) -> list[Operation]:
+    return list(takewhile(lambda each: each.place > place, reversed(pending.values())))[::-1]

@@ -20,6 +20,7 @@ from .deadlines import Deadlines
 from .follow_ups import LEVEL_TOO_LOW, FollowUps
 from .proposing import propose
 from .resource_session import ResourceSession
+from .scans import Scan, Scans
 from .timeouts import ASK_TIMEOUT_S
 from .unrecorded import UnrecordedAttempts
 
@@ -40,7 +41,8 @@ class Tenure:
         self._draining = False
         self._nothing_waited = False
         """All resources are active and no command has arrived, so the first-effect stage has not begun."""
-        self._activated: list[ResourceSession] = []
+        self._scans = Scans()
+        """They advance at the end of a turn, when every applied entry has been reported to :meth:`applied`."""
         self._recorded: list[str] = []
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
         self._follow_ups = FollowUps(context, self.token.incarnation)
@@ -54,7 +56,7 @@ class Tenure:
             self._context,
             self.authority,
             on_claimed=self._claimed,
-            on_activation_applied=self._activated.append,
+            on_activation_applied=lambda session: self._scans.add(self._activate(session)),
             on_success=self._executed,
         )
 
@@ -73,39 +75,49 @@ class Tenure:
 
     # -- applied entries ---------------------------------------------------------------------------
 
-    def entries_applied(self, last_applied: int) -> list[str]:
-        """Advance activation. Returns the resources whose queues were just filled, and so include these entries."""
-        if not self.recovered:
-            self._last_applied = last_applied
-            for session in self._sessions.values():
-                session.enter(ActivationState.RECOVERING)
-            if last_applied < self._term_start_index:
-                return []
-            if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
-                return []  # Which commands an earlier incarnation may have executed depends on the time.
-            if self.token.incarnation > 1 and self._context.machine.follow_ups:
-                self._follow_ups.enqueue()
-                return []  # It may have executed these too, and only commands with an index can be marked.
-            # The term's no-op is applied, and with it everything that earlier leaders committed.
-            self.recovered = True
-            self._stages.reached("catch-up", self._context.clock.monotonic_ns())
-            self.record_definitions()
-            # Before any activation, which would put these commands in doubt or repeat them.
+    def entries_applied(self, last_applied: int) -> None:
+        """Advance the recovery, which ends once the term's no-op is applied, and with it all earlier terms."""
+        self._last_applied = last_applied
+        for session in self._sessions.values():
+            session.enter(ActivationState.RECOVERING)
+        if last_applied < self._term_start_index:
+            return
+        if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
+            return  # Which commands an earlier incarnation may have executed depends on the time.
+        if self.token.incarnation > 1 and self._context.machine.follow_ups:
+            self._follow_ups.enqueue()
+            return  # It may have executed these too, and only commands with an index can be marked.
+        self.record_definitions()
+        self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
+        if self.token.incarnation == 1:
+            self._begin_acting()  # Nothing has to be marked first.
+        else:
             self._context.late.propose(self._context.node_loop)
-            self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
-            for session in self._sessions.values():
-                session.claim()
-        filled = []
-        while self._activated:
-            session = self._activated.pop(0)
-            if session is not self._sessions.get(session.name):
-                continue  # It was replaced while its activation entry was being committed.
-            if not session.filled:  # After an outage it already is.
-                session.fill()
-                filled.append(session.name)
-            if session.activate(self._draining) and all(each.filled for each in self._sessions.values()):
-                self._reconciled()
-        return filled
+        self._scans.add(self._scan_inherited(self._unrecorded))
+
+    def _scan_inherited(self, unrecorded: UnrecordedAttempts) -> Scan:
+        yield from unrecorded.scan()
+        if not self.recovered:
+            self._begin_acting()
+
+    def _begin_acting(self) -> None:
+        self.recovered = True
+        self._stages.reached("catch-up", self._context.clock.monotonic_ns())
+        # Before any activation, which would put these commands in doubt or repeat them.
+        self._context.late.propose(self._context.node_loop)
+        for session in self._sessions.values():
+            session.claim()
+
+    def _activate(self, session: ResourceSession) -> Scan:
+        """Started when the session's activation entry is applied."""
+        if session.filling:
+            return  # The scan that fills its queue will activate it.
+        if not session.filled:  # After an outage it already is.
+            yield from session.fill()
+        if session is not self._sessions.get(session.name):
+            return  # A reload has replaced it meanwhile.
+        if session.activate(self._draining) and all(each.filled for each in self._sessions.values()):
+            self._reconciled()
 
     def record_definitions(self) -> None:
         """Put this node's ``on_end`` definitions into the log, or block their resources until the level allows that."""
@@ -117,22 +129,23 @@ class Tenure:
                 session.unblock()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        was_recovered = self.recovered  # Otherwise recovery itself sees the commands among these entries.
-        filled = self.entries_applied(entries[-1].index)
+        if self._unrecorded is None:
+            self.entries_applied(entries[-1].index)
+            return  # The scans will see the commands among these entries.
         if not any(results):
             return
         for entry, result in zip(entries, results, strict=True):
             if type(result) is SubmitResult and not result.replayed and not result.reused:
                 operation = result.operation
-                if operation.deadline_ns and was_recovered:
+                if operation.deadline_ns:
                     self._deadlines.watch((operation,))
                 session = self._sessions.get(operation.resource)
-                if session is not None and session.filled and session.name not in filled:
+                if session is not None and session.filled:
                     if self._nothing_waited:
                         self._nothing_waited = False
                         self._stages.begun("first-effect", self._context.clock.monotonic_ns())
                     session.dispatcher.queue.offer(operation)
-            elif type(result) is list and result and entry.data[1] != DISPATCH and result[0].resource not in filled:
+            elif type(result) is list and result and entry.data[1] != DISPATCH:
                 self._changed(entry.data[1], result)
 
     def _changed(self, kind: int, operations: list[Operation]) -> None:
@@ -140,13 +153,14 @@ class Tenure:
         session = self._sessions.get(operations[0].resource)
         if session is None:
             return
+        has_queue = session.filled or session.filling
         standing = kind in INTERVENTIONS or any(each.dispatcher.queue.has_standing for each in self._sessions.values())
         for operation in operations if standing else [each for each in operations if each.state is _IN_DOUBT]:
-            if session.filled and kind == REDRIVE:
-                session.dispatcher.queue.redriven(operation)
+            if has_queue and kind == REDRIVE:
+                session.dispatcher.queue.redriven(operation, offer=session.filled)
             elif kind == RETRY:
                 session.retry_now(operation)
-            elif session.filled and standing and (operation.state in TERMINAL or kind == RESOLVE):
+            elif has_queue and standing and (operation.state in TERMINAL or kind == RESOLVE):
                 session.dispatcher.changed(operation)  # Other changes leave it where it is in the queue.
             if operation.state is _IN_DOUBT:
                 session.resolver.consider((operation,))
@@ -213,6 +227,7 @@ class Tenure:
             self._unrecorded.pump()
         elif self._last_applied >= self._term_start_index:
             self.entries_applied(self._last_applied)  # It was waiting for the time.
+        scanning = self._scans.advance()
         if self.recovered:
             if not self._follow_ups.is_current:
                 self.record_definitions()
@@ -227,7 +242,7 @@ class Tenure:
                 earliest = wake_ns
         for session in self._sessions.values():
             session.pruner.pump()
-        return earliest
+        return now_ns if scanning else earliest
 
     def _claimed(self) -> None:
         if all(each.state in (ActivationState.RECONCILING, ActivationState.ACTIVE) for each in self._sessions.values()):

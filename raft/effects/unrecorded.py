@@ -9,24 +9,30 @@ cancelled, until the level is raised. Dead letters are only marked then, too.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from itertools import chain, groupby
+from operator import attrgetter
 
 from ..core.level import LevelTooLow
 from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.bookkeeping import is_fenced
 from ..outbox.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
-from ..outbox.operation import Operation
+from ..outbox.operation import Operation, OperationState
 from ..outbox.operator_requests import waits_for_its_dispatch, was_fenced
 from ..outbox.transitions import Verdict
 from ..outbox.uncertainty import UNRECORDED, incarnation_start
 from ..ports import Guarantee
 from .context import EffectsContext
 from .proposing import propose
+from .scans import Scan, in_slices
 
 _LOG = get_logger("fencepost.effects")
 _UPGRADE = "fencepost cluster upgrade"
+_DEAD = OperationState.DEAD
+_resource = attrgetter("resource")
 
 MARKED_AT_ONCE = 256
 """Commands in one entry."""
@@ -44,19 +50,24 @@ class UnrecordedAttempts:
         self._held: dict[int, Operation] = {}
         """Inherited commands that wait for feature level 3, by index."""
         loop = context.node_loop
-        self._start = start = incarnation_start(
-            context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns()
-        )
-        for resource, pending in context.machine.pending.items():
-            inherited = list(filter(start.inherited, pending.values())) if start.term else []
-            released([each for each in pending.values() if each.deadline_ns and not start.inherited(each)])
-            self._held |= {
-                index: each for index, each in context.machine.dead[resource].items() if start.inherited(each)
-            }
-            if inherited:
-                _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=len(inherited))
-                self._mark(inherited)
-        self.pump()
+        self._start = incarnation_start(context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns())
+
+    def scan(self) -> Scan:
+        """Mark the inherited commands, and release the others that have a deadline."""
+        machine, start = self._context.machine, self._start
+        marked: Counter[str] = Counter()
+        for part in in_slices(chain(*map(dict.values, machine.pending.values()))):
+            self._released([each for each in part if each.deadline_ns and not start.inherited(each)])
+            for resource, group in groupby(filter(start.inherited, part) if start.term else (), _resource):
+                self._mark(inherited := list(group))
+                marked[resource] += len(inherited)
+            yield len(part)
+        for resource, commands in marked.items():
+            _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=commands)
+        for part in in_slices(chain(*map(dict.values, machine.dead.values())) if start.term else ()):
+            self._held |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
+            self.pump()
+            yield len(part)
 
     def pump(self) -> None:
         if self._held and self._context.machine.level >= 3:

@@ -18,6 +18,7 @@ from ..core.errors import CommandInvalid, FencepostError, NotLeader, OperationId
 from ..core.events import Role, RoleChange
 from ..core.level import LevelTooLow
 from ..metadata import METADATA_LEVEL, without_trace
+from ..outbox.backlog import Limits
 from ..outbox.changes import Changes
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
 from ..outbox.listing import operations_at
@@ -27,14 +28,12 @@ from ..outbox.retention import is_expired
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import request_failure
 from .admin.router import CallRouter
+from .admission import Admission
 from .budget import WorkQueue
 from .loop import RaftLoop
 from .observers import LoopObserver
 from .reads import LocalReads
 from .waiters.proposals import ProposalSink
-
-PENDING_MAX = 200_000
-"""Unfinished commands beyond this are refused as BUSY, because every node keeps them in memory."""
 
 _DONE = int(AnswerStatus.DONE)
 _UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
@@ -63,6 +62,7 @@ class ClientService(LoopObserver):
         machine: OutboxMachine,
         leader_address: Callable[[str], str],
         require_level: Callable[[str, int], None],
+        limits: Callable[[str], Limits | None],
         handlers: Iterable[object],
     ) -> None:
         """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
@@ -72,6 +72,7 @@ class ClientService(LoopObserver):
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
         self.router = CallRouter(self.reads, handlers, WorkQueue(loop))
+        self.admission = Admission(machine, limits)
         self._frames = WorkQueue(loop)
         """A frame is never split: the log must keep a prefix of it, or lanes would lose their order."""
         self._repeats = WorkQueue(loop)
@@ -115,6 +116,7 @@ class ClientService(LoopObserver):
     ) -> None:
         keys: list[_Key] = []
         data: list[bytes] = []
+        commands: list[Command | None] = []
         resident, archive = self._machine.by_id.get, self._machine.archive
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
         low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
@@ -146,17 +148,27 @@ class ClientService(LoopObserver):
                 else:
                     keys.append(key)
                     data.append(body)
+                    commands.append(command if operation is None else None)
             except StorageError:  # The id may be known. This node stops at the end of the turn; another can tell.
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
                 self._failed(key, error, committed=operation is not None)
         if keys and (self.draining or level_unknown):  # The whole frame is retried, so that lanes keep their order.
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
-        elif keys and sum(map(len, self._machine.pending.values())) >= PENDING_MAX:
-            self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"{PENDING_MAX} commands wait for their outcome")
         elif keys:
-            self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
+            self._admit(keys, data, commands)
         self._turn_or_flush()
+
+    def _admit(self, keys: list[_Key], data: list[bytes], commands: list[Command | None]) -> None:
+        if self._loop.raft.role is _LEADER:  # Any other node refuses the proposal, and names the leader.
+            refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
+            for position, reason in refusals.items():
+                self.answer_all([keys[position]], AnswerStatus.RETRY, "BUSY", reason)
+            if refusals:
+                keys = [key for position, key in enumerate(keys) if position not in refusals]
+                data = [body for position, body in enumerate(data) if position not in refusals]
+        if keys:
+            self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
 
     def _check_level(self, command: Command) -> bool:
         """For a command with metadata, while the applied state is below its feature level.
@@ -244,6 +256,10 @@ class ClientService(LoopObserver):
     def is_archived(self, operation_id: str) -> bool:
         """Whether :meth:`refusal` has to read the disk."""
         return self._machine.archive.may_hold(operation_id)
+
+    def pending(self, resource: str) -> list[Operation]:
+        """A resource's unfinished commands, oldest first."""
+        return list(self._machine.pending.get(resource, {}).values())
 
     def unfinished(self, resource: str, indexes: Sequence[int]) -> list[int]:
         """Those of a resource's commands, by log index, that have no outcome yet."""
@@ -447,6 +463,18 @@ class _ClientSink(ProposalSink):
 class _SubmissionSink(_ClientSink):
     """The same for outbox commands, whose clients choose how long to wait."""
 
+    def refused(self, keys: Sequence[_Key], code: str, leader: str) -> None:
+        self._service.admission.release(keys)
+        super().refused(keys, code, leader)
+
+    def lost(self, keys: Sequence[_Key]) -> None:
+        self._service.admission.release(keys)
+        super().lost(keys)
+
+    def unknown(self, keys: Sequence[_Key]) -> None:
+        self._service.admission.release(keys)
+        super().unknown(keys)
+
     def accepted(self, keys: Sequence[_Key], first_index: int, term: int) -> None:
         for index, (connection, request_id, wait) in enumerate(keys, first_index):
             if wait == _UNTIL_ACCEPTED:
@@ -455,6 +483,7 @@ class _SubmissionSink(_ClientSink):
                 self._service._loop.wake()
 
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self._service.admission.release(keys)
         for key, result in zip(keys, results, strict=True):
             if key[_WAIT] != _UNTIL_ACCEPTED:  # Else answered when it was appended, and only once.
                 try:

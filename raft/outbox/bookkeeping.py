@@ -87,6 +87,9 @@ def finish_change(
     counts[before] -= 1
     counts[after] += 1
     operation.state = after
+    backlog = state.backlogs[operation.resource]
+    backlog.count(operation, (before in TERMINAL) - (after in TERMINAL))
+    backlog.track(operation)
     operation.rows.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note))
     state.terms += counters_term(operation) + course_term(operation)
     state.terms = sum_of(state.terms + kept_row_term(operation, operation.rows[-1]))

@@ -8,6 +8,7 @@ from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
 from ..core.token import FencingToken
+from .backlog import Backlog
 from .codec import Retention
 from .operation import FINAL, TERMINAL, HistoryRow, Operation, OperationState
 from .retention import COUNT_AGE_NS
@@ -134,6 +135,13 @@ def _index_violations(state: OutboxState, archived: list[Operation]) -> Iterator
         indexes.sort(key=lambda index: state.by_index[index].place)
     if {name: list(each) for name, each in _filled(state.pending)} != dict(_filled(pending)):
         yield "pending does not agree with operations"
+    for name, backlog in state.backlogs.items():
+        counted = Backlog()
+        for index in pending.get(name, ()):
+            counted.count(state.by_index[index], 1)
+            counted.track(state.by_index[index])
+        if backlog != counted:
+            yield f"the backlog of {name!r} does not agree with operations"
     if dict(_filled(state.dead)) != dict(_filled(dead)):
         yield "dead does not agree with operations"
     final = sorted([each for each in in_order if each.state in FINAL], key=lambda each: (each.finished_ns, each.index))

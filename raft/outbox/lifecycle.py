@@ -135,6 +135,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             return
         if resource != current:
             current, counts, pending = resource, state.counts_of(resource), state.pending[resource]
+            backlog = state.backlogs[resource]
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
         # Positional up to ``place``, because keywords are slower.
@@ -143,6 +144,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
         )  # fmt: skip
         counts[_COMMITTED] += 1
+        backlog.payload_bytes += len(payload)
         results.append(new_tuple(SubmitResult, (operation, False, False)))
         if time_ns >= due_ns:
             return
@@ -153,7 +155,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
     pending = state.pending.get(resource)
     if not pending or not is_current(state, entry, resource, token):
         return []
-    counts, captures = state.counts[resource], state.captures
+    counts, captures, attempted = state.counts[resource], state.captures, state.backlogs[resource].attempted
     index, time_ns = entry.index, entry.time_ns
     arrow, terms = arrow_check(index, time_ns, _DISPATCHED, token), state.terms
     shared = [new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
@@ -170,6 +172,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
         operation.state = _DISPATCHED
         operation.attempt = attempt
         operation.token = token
+        attempted[operation_index] = operation
         changed.append(operation)
         if not operation.stored_digest:
             operation.rows = shared
@@ -197,7 +200,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
         return []
     assert pending is not None
     assert dead is not None
-    counts, captures = state.counts[resource], state.captures
+    counts, captures, backlog = state.counts[resource], state.captures, state.backlogs[resource]
     current = is_current(state, entry, resource, token)
     index, time_ns = entry.index, entry.time_ns
     arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
@@ -221,7 +224,8 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
         if not operation.stored_digest and attempt == 1 and operation.token == token:
             if operation.rows is not dispatched:
                 dispatched, shared = operation.rows, [*operation.rows, success]
-            del pending[operation_index]
+            del pending[operation_index], backlog.attempted[operation_index]
+            backlog.payload_bytes -= len(operation.payload)  # A compact operation is never scheduled.
             operation.state = _SUCCEEDED
             operation.finished_ns = time_ns
             operation.rows = shared
@@ -234,7 +238,9 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
             del dead[operation_index]
         else:
             del pending[operation_index]
+            backlog.count(operation, -1)
         operation.state = _SUCCEEDED
+        backlog.track(operation)
         operation.error = ""
         if operation.next_try_ns:
             terms -= counters_term(operation)
@@ -314,7 +320,7 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     # One more attempt shows whether a cancelled command was applied, but only a fenced resource can answer that.
     repeats_cancelled = activation.guarantee == FENCED and state.level >= 3
     changed = []
-    for operation in state.pending.get(resource, {}).values():
+    for operation in state.backlogs[resource].in_state(_DISPATCHED) if resource in state.backlogs else ():
         after = arrows.get(operation.state)
         if after is None or operation.token is None or operation.token >= token:
             continue

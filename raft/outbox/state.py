@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from ..core.on_end import OnEnd
 from .archive import Archive
+from .backlog import Backlog
 from .capture import Captures
 from .codec import Activation, Election, Retention
 from .operation import TERMINAL, Operation, OperationState
@@ -82,6 +83,7 @@ class OutboxState:
         """A running checksum of the entries applied, which stands in for compact operations in the digest."""
         self.pending: dict[str, dict[int, Operation]] = {}
         """Unfinished operations by resource and index, in place order."""
+        self.backlogs: dict[str, Backlog] = {}
         self.dead: dict[str, dict[int, Operation]] = {}
         """By resource, then by index: the dead letters."""
         self.ended: deque[Operation] = deque()
@@ -141,6 +143,7 @@ class OutboxState:
         if counts is None:
             counts = self.counts[resource] = dict.fromkeys(OperationState, 0)
             self.pending[resource] = {}
+            self.backlogs[resource] = Backlog()
             self.dead[resource] = {}
         return counts
 
@@ -152,6 +155,8 @@ class OutboxState:
         self.counts_of(resource)[state] += 1
         if state not in TERMINAL:
             self.pending[resource][operation.index] = operation
+            self.backlogs[resource].count(operation, 1)
+            self.backlogs[resource].track(operation)
         elif state is OperationState.DEAD:
             self.dead[resource][operation.index] = operation
 
@@ -172,6 +177,7 @@ class OutboxState:
         """Free the state in small steps. Freeing it at once would hold the GIL throughout."""
         self.by_index.discard()  # Leaves the parts intact for open captures.
         self.pending.clear()
+        self.backlogs.clear()
         self.dead.clear()
         self.ended.clear()
         self.by_id.discard()

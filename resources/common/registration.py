@@ -15,12 +15,13 @@ from typing import Any, ClassVar, NamedTuple
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.on_end import OnEnd
 from ...raft.core.options import SECOND
+from ...raft.outbox.backlog import Limits
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import FOREVER_NS
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger import Ledger
 from .secret_files import SecretFile, read_secret
-from .settings import BOOL, DURATION, PAUSE, Kind, choice, count, parse_duration, setting, settings_of, show
+from .settings import BOOL, DURATION, PAUSE, Kind, choice, count, parse_duration, setting, settings_of, show, size
 
 
 class Finding(NamedTuple):
@@ -122,6 +123,18 @@ class ResourceSettings(ABC):
         count(1, 1_000_000),
         "attempts that `rate` lets start at once after a quiet time; if unset, those of 50 ms",
         default=None,
+    )
+    max_pending: int = setting(
+        "max_pending",
+        count(1, 100_000_000),
+        "unfinished commands from which new ones are BUSY; those scheduled for later have as many again",
+        default=Limits().commands,
+    )
+    max_pending_bytes: int = setting(
+        "max_pending_size",
+        size(1, 1 << 40),
+        "the same limit for the total size of their payloads",
+        default=Limits().payload_bytes,
     )
 
     @property

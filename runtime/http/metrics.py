@@ -15,6 +15,7 @@ from ...raft.api.health import HealthState
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.measures import Seconds
+from ...raft.node.admission import UNDEFINED
 from ...raft.ports import FenceMode
 from ..assembly import VERSION, AssembledNode
 from ..logs import dropped_lines
@@ -217,10 +218,17 @@ def _resources(out: _Scrape, node: AssembledNode) -> None:
     blocked = out.gauge("blocked_lanes", "Lanes blocked by their first command.")
     in_flight = out.gauge("resource_in_flight", "Attempts that are running or not yet recorded.")
     paused = out.gauge("resource_paused", "1 while an operator has paused the resource.")
+    used = out.gauge("resource_backlog_ratio", "The highest share of a limit on unfinished commands that is in use.")
+    size = out.gauge("resource_backlog_bytes", "Payload bytes of the unfinished commands.")
+    full = out.counter("submissions_over_limit", "Submissions refused as BUSY because their resource was at a limit.")
+    full.add(node.service.admission.refused[UNDEFINED], resource=ELSEWHERE)
     statuses = node.effects.status()
     _health(out, "resource", statuses)
     for name, status in statuses.items():
         paused.add(status["pause"] is not None, resource=name)
+        used.add(status["backlog"]["used"], resource=name)
+        size.add(status["backlog"]["payload_bytes"] + status["backlog"]["scheduled_bytes"], resource=name)
+        full.add(node.service.admission.refused[name], resource=name)
         for state in ActivationState:
             activation.add(status["activation"] == state.value, resource=name, state=state.value)
         guarantee.add(1, resource=name, kind=str(status["kind"]), guarantee=str(status["guarantee"]))

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from ...raft.core.errors import FencepostError, OperationIdReused
 from ...raft.node.service import ClientService
 from ...raft.outbox.codec import Command
+from ...raft.outbox.operation import Operation
 from ...raft.ports import Answer, AnswerStatus, SubmitRequest, Wait
 from .table import Row
 
@@ -22,11 +23,13 @@ Batch = Sequence[tuple[Row, Submission | FencepostError]]
 
 
 class Outcome(NamedTuple):
-    """Rows in neither list wait behind a refused row."""
+    """Rows in neither list wait behind a refused row, or for a busy resource."""
 
     committed: list[tuple[Row, int]]
     """With the log index."""
     refused: list[tuple[Row, str]]
+    busy: set[str]
+    """The resources that can take no more commands for now."""
 
 
 class Intake:
@@ -41,7 +44,7 @@ class Intake:
         """
         if not self._leading():
             return None
-        outcome = Outcome([], [])
+        outcome = Outcome([], [], set())
         blocked: set[tuple[str, str]] = set()
         by_id: dict[str, Command] = {}
         requests = []
@@ -74,9 +77,14 @@ class Intake:
                     outcome.committed.append((row, answer.index))
                 elif answer.status == AnswerStatus.REFUSED:
                     outcome.refused.append((row, _stored(answer.code, answer.detail)))
+                elif answer.code == "BUSY":
+                    outcome.busy.add(row.resource)
                 else:
                     return None
         return outcome
+
+    async def pending(self, resource: str) -> list[Operation]:
+        return self._service.pending(resource)
 
     async def unfinished(self, resource: str, indexes: list[int]) -> list[int]:
         return self._service.unfinished(resource, indexes)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Collection, Coroutine, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
@@ -64,7 +65,7 @@ class Relay:
         self._effects = effects
         self._intake = intake
         self._node_loop = node_loop
-        self._window = Window(lambda *arguments: self._on_node(intake.unfinished, *arguments))
+        self._window = Window(partial(self._on_node, intake.pending), partial(self._on_node, intake.unfinished))
         self._unmarked: set[str] = set()
         """Lanes with a refused row whose error could not be stored."""
         self._undeleted: set[Hashable] = set()
@@ -116,6 +117,7 @@ class Relay:
         for row, index in outcome.committed:
             self._window.add(row, index)
             self._undeleted.add(row[:2])
+        self._window.pause(outcome.busy)
         if not more:
             # The effects go before the delete, and the next batch grows, which leaves the writers more of the database.
             await asyncio.sleep(min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s))

@@ -2,6 +2,9 @@
 
 A lane that is stuck keeps its share of the resource's window. So in the second half of the window a lane starts with a
 small limit, which grows when it finishes commands, as in TCP's slow start.
+
+The log does not record which commands came from a source. So a new relay counts the unfinished commands that it finds
+as its own, as far as a source could have submitted them. Otherwise each leader would add a full window.
 """
 
 from __future__ import annotations
@@ -9,8 +12,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
+from ...raft.outbox.operation import Operation
 from .table import Row, scope
 
 LANE_COMMANDS_MAX = 2000
@@ -26,7 +30,12 @@ _REFILL_S = 3.0
 class Window:
     """Its keys are resources and the :func:`~.table.scope` of lanes."""
 
-    def __init__(self, unfinished: Callable[[str, list[int]], Awaitable[list[int]]]) -> None:
+    def __init__(
+        self,
+        pending: Callable[[str], Awaitable[list[Operation]]],
+        unfinished: Callable[[str, list[int]], Awaitable[list[int]]],
+    ) -> None:
+        self._pending = pending
         self._unfinished = unfinished
         self._commands: defaultdict[str, dict[int, tuple[str, int]]] = defaultdict(dict)
         """Lane and weight, by resource and log index. Finished commands are removed only when a limit is reached."""
@@ -38,6 +47,8 @@ class Window:
 
     async def admit(self, rows: Sequence[Row]) -> list[Row]:
         """The rows that fit. The lanes or resources of the others are paused."""
+        for resource in {row.resource for row in rows}.difference(self._commands):
+            self._inherit(resource, await self._pending(resource))
         fitting, full = self._fit(rows)
         # Skipping a paused backlog costs a scan of it, so a resource that is merely busy gets a moment.
         for pause_s in (0, *[_PATIENCE_S / 5] * 5):
@@ -50,6 +61,20 @@ class Window:
                 break
         self.paused |= full
         return fitting
+
+    def _inherit(self, resource: str, operations: list[Operation]) -> None:
+        self._commands.setdefault(resource, {})
+        for operation in operations:
+            if self._load[resource] >= RESOURCE_COMMANDS_MAX:
+                break
+            lane, _ = _cost(operation)
+            timed = operation.not_before_ns or operation.deadline_ns
+            if not timed and not (lane and self._load[lane] >= LANE_COMMANDS_MAX):
+                self.add(operation, operation.index)
+
+    def pause(self, resources: Iterable[str]) -> None:
+        """Leave the rows of these resources in the table for a while, although they fit."""
+        self.paused |= {resource: self._load[resource] for resource in resources}
 
     def _fit(self, rows: Sequence[Row]) -> tuple[list[Row], dict[str, int]]:
         fitting, full = [], {}
@@ -67,7 +92,7 @@ class Window:
                 loads[row.resource], loads[lane] = total + weight, own + weight
         return fitting, full
 
-    def add(self, row: Row, index: int) -> None:
+    def add(self, row: Row | Operation, index: int) -> None:
         commands = self._commands[row.resource]
         if index not in commands:
             lane, weight = commands[index] = _cost(row)
@@ -105,5 +130,5 @@ class Window:
         return finished
 
 
-def _cost(row: Row) -> tuple[str, int]:
+def _cost(row: Row | Operation) -> tuple[str, int]:
     return row.lane and scope(row.resource, row.lane), 1 + len(row.payload or "") // COMMAND_BYTES

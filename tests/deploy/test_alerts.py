@@ -20,6 +20,7 @@ SERIES = {
     "ResourceFailing": ('resource_health state="failing"', "0x19 1", "0x15 1x5"),
     "ResourceDegraded": ('resource_health state="degraded"', "0x15 1x5", "1x20"),
     "ResourcePaused": ("resource_paused", "0x10 1x10", "1x20"),
+    "BacklogNearLimit": ("resource_backlog_ratio", "0.5x19 0.8", "0.8x20"),
     "CommandsInDoubt": ('commands state="in-doubt"', "0x19 1", "1x20"),
     "DeadLetters": ('commands state="dead"', "0x20", "1x20"),
     "CommandsDelayed": ("oldest_pending_seconds", "30x20", "0+60x20"),

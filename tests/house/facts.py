@@ -219,7 +219,7 @@ LIMITS = {
         ("raft.api.scopes:PAGE_MAX", "Scopes per page", "COMMAND_INVALID"),
     ],
     "The leader": [
-        ("raft.node.service:PENDING_MAX", "Unfinished commands", "BUSY"),
+        ("raft.node.admission:UNDEFINED_NAMES_MAX", "Undefined resources with unfinished commands", "BUSY"),
         ("raft.core.options:Options.uncommitted_bytes_max", "Uncommitted entries", "BUSY"),
         ("raft.core.options:Options.append_bytes_max", "Size of an append message", "A larger entry is sent alone"),
         ("raft.core.log:ENTRIES_PER_MESSAGE_MAX", "Entries per append message", "Split"),

@@ -17,7 +17,7 @@ def test_the_pages_are_up_to_date() -> None:
 
 def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "12,345" not in reference.pages()["limits.md"]
-    monkeypatch.setattr("fencepost.raft.node.service.PENDING_MAX", 12_345)
+    monkeypatch.setattr("fencepost.raft.node.admission.UNDEFINED_NAMES_MAX", 12_345)
     assert "12,345" in reference.pages()["limits.md"]
 
 

@@ -308,20 +308,6 @@ def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
         world.done(leader, "more")
 
 
-def test_too_many_open_commands_are_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fencepost.raft.node.service.PENDING_MAX", 2)
-    with World(seed=15) as world:
-        leader = world.active_leader()
-        leader.resource.hold_before = True
-        world.submit(leader, "a", "b")
-        world.until(lambda: leader.resource.held)
-        answer = world.answer(world.submit(leader, "c")[0])
-        assert (answer.status, answer.code) == (AnswerStatus.RETRY, "BUSY")
-        # What is known already costs nothing more.
-        (joins,) = world.submit(leader, "a", wait=Wait.COMMITTED)
-        assert world.answer(joins).replayed
-
-
 @pytest.mark.parametrize(
     "data",
     [

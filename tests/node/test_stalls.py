@@ -196,7 +196,7 @@ def _execution(world: World, node: Any) -> None:
 
 
 def _outcome_sink(world: World, node: Any) -> None:
-    node.effects._tenure._sessions["ledger"].dispatcher.finished = _raise
+    node.effects._tenure._sessions["ledger"].dispatcher.queue.release = _raise
 
 
 def _claim_timer(world: World, node: Any) -> None:

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.raft.core.errors import ConfigurationError
+from fencepost.raft.core.errors import Busy, ConfigurationError
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime import reload
@@ -259,3 +259,14 @@ async def test_a_node_with_a_broken_handler_starts_and_says_so_before_it_leads(a
     (alone.folder / "renamed_module.py").touch()
     await until(lambda: not alone.node.reloader.status().problems)
     assert "definitions" not in (await alone.status()).readiness
+
+
+async def test_a_limit_on_unfinished_commands_follows_a_reload(alone):
+    await alone.start(python("pay", more="max_pending = 1"))
+    await alone.client.pause("pay")
+    await alone.run("first", "pay", wait=Wait.COMMITTED)
+    with pytest.raises(Busy):
+        await alone.client.submit(Command("second", "pay", "run", "", b"1"), timeout_s=0.3)
+    await alone.reload(python("pay", more="max_pending = 2"))
+    await alone.run("second", "pay", wait=Wait.COMMITTED)
+    assert (await alone.status()).resources["pay"].backlog.max_commands == 2

@@ -171,6 +171,18 @@ async def test_the_backlog_of_a_stalled_resource_stays_in_the_table(shop, monkey
         await until(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
 
 
+@only_sqlite
+async def test_the_rows_of_a_full_resource_wait_and_hold_up_no_others(shop):
+    shop.fill(30, lane="a", resource="books")
+    shop.execute("UPDATE fencepost_outbox SET payload = '{}', operation_id = id")
+    shop.insert(1)
+    async with shop.node(BOOKS.format(keys=shop.keys + "\nmax_pending = 20")):
+        await until(lambda: shop.charged)
+        await shop.status(backlog=10, relayed=21, refused=0)
+        shop.execute("CREATE TABLE books(id text)")
+        await until(lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(1, 31)])
+
+
 @pytest.mark.endure
 async def test_stuck_lanes_leave_room_for_the_other_rows_of_their_resource(shop, monkeypatch):
     monkeypatch.setattr(window, "LANE_COMMANDS_MAX", 50)

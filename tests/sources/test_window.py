@@ -2,6 +2,7 @@
 
 import pytest
 
+from fencepost.raft.outbox.operation import Operation
 from fencepost.runtime.sources import window
 from fencepost.runtime.sources.table import Row
 
@@ -11,7 +12,11 @@ class Backlog:
 
     def __init__(self):
         self.lanes = []
-        self.window = window.Window(self.unfinished)
+        self.window = window.Window(self.pending, self.unfinished)
+
+    async def pending(self, resource):
+        stuck = await self.unfinished(resource, range(len(self.lanes)))
+        return [Operation("", resource, "charge", self.lanes[index], b"{}", b"", index, 1, 1) for index in stuck]
 
     async def unfinished(self, resource, indexes):
         return [index for index in indexes if self.lanes[index].startswith("stuck")]
@@ -46,3 +51,16 @@ async def test_a_resource_resumes_although_most_of_its_window_is_stuck(backlog):
     assert await backlog.relay([""] * 60, weighs_100) == 50
     assert list(backlog.window.paused) == ["cards"]
     assert await backlog.window.resume()
+
+
+@pytest.mark.parametrize(("lanes", "limit"), [(["stuck"], 2000), ([f"stuck {n}" for n in range(25_000)], 20_000)])
+async def test_a_new_leader_adds_nothing_to_a_full_window(backlog, lanes, limit):
+    rows = lanes * (25_000 // len(lanes))
+    assert await backlog.relay(rows) == limit
+    backlog.window = window.Window(backlog.pending, backlog.unfinished)
+    assert await backlog.relay(rows[-100:]) == 0
+
+
+async def test_a_long_lane_that_was_submitted_directly_leaves_room_for_other_lanes(backlog):
+    backlog.lanes = ["stuck"] * 30_000
+    assert await backlog.relay(["working"] * 100) == 100

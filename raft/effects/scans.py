@@ -1,0 +1,45 @@
+"""Visits many commands over several turns of the node's loop. A new leader may inherit millions of them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+
+from ..outbox.operation import Operation
+
+SLICE = 1000
+VISITED_PER_TURN = 10_000
+
+Scan = Iterator[int]
+"""A generator that yields, after each step, how many commands it has visited."""
+
+
+def in_slices(operations: Iterable[Operation]) -> Iterator[list[Operation]]:
+    """The operations as of the first step, in order. Only references are copied, which is a hundred times cheaper than
+    a visit. The operations themselves may change between steps."""
+    left = list(operations)
+    left.reverse()
+    while left:
+        part = left[: -SLICE - 1 : -1]
+        del left[-SLICE:]
+        yield part
+
+
+class Scans:
+    """Lets its scans take turns, so that a short one never waits for a long one."""
+
+    def __init__(self) -> None:
+        self._running: deque[Scan] = deque()
+
+    def add(self, scan: Scan) -> None:
+        self._running.append(scan)
+
+    def advance(self) -> bool:
+        """Do one turn's work. Returns whether more is left."""
+        allowance = VISITED_PER_TURN
+        while self._running and allowance > 0:
+            scan = self._running.popleft()
+            if (visited := next(scan, None)) is not None:
+                allowance -= visited
+                self._running.append(scan)
+        return bool(self._running)

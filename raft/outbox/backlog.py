@@ -1,0 +1,52 @@
+"""Totals over the unfinished commands of one resource, so that nobody has to scan them.
+
+They are derived from the operations, and rebuilt when a snapshot is loaded.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import NamedTuple
+
+from .operation import Operation, OperationState
+
+OUTCOME_OPEN = frozenset({OperationState.DISPATCHED, OperationState.IN_DOUBT})
+
+
+class Limits(NamedTuple):
+    """The most unfinished commands that a resource may have. Scheduled commands have as much again to themselves."""
+
+    commands: int = 200_000
+    payload_bytes: int = 1 << 30
+
+
+@dataclass(slots=True)
+class Backlog:
+    """A command counts as *scheduled* for its whole life if it was not yet due when it was submitted."""
+
+    payload_bytes: int = 0
+    """Of the commands that are not scheduled."""
+    scheduled: int = 0
+    scheduled_bytes: int = 0
+    attempted: dict[int, Operation] = field(default_factory=dict)
+    """The commands that are dispatched or in doubt, by index."""
+
+    def count(self, operation: Operation, sign: int) -> None:
+        """Add an unfinished operation to the totals, or with a ``sign`` of -1 remove it."""
+        if operation.not_before_ns > operation.submitted_ns:
+            self.scheduled += sign
+            self.scheduled_bytes += sign * len(operation.payload)
+        else:
+            self.payload_bytes += sign * len(operation.payload)
+
+    def track(self, operation: Operation) -> None:
+        """Call after the operation's state has changed."""
+        if operation.state in OUTCOME_OPEN:
+            self.attempted[operation.index] = operation
+        else:
+            self.attempted.pop(operation.index, None)
+
+    def in_state(self, state: OperationState) -> list[Operation]:
+        """Those of ``attempted`` that are in this state, in place order."""
+        return sorted([each for each in self.attempted.values() if each.state is state], key=attrgetter("place"))

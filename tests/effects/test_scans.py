@@ -1,0 +1,91 @@
+"""A new leader visits the commands that it inherits over several turns."""
+
+import pytest
+
+from fencepost.raft.effects import scans
+from fencepost.raft.outbox.codec import Command, encode
+from fencepost.raft.outbox.operation import OperationState
+from fencepost.raft.ports import SubmitRequest, Wait
+
+from ..node.world import ResourceSpec, World
+
+INHERITED = [f"op-{number}" for number in range(40)]
+
+
+@pytest.fixture
+def world(monkeypatch):
+    """Its scans take one step for each few milliseconds, so that entries are committed in between."""
+    monkeypatch.setattr(scans, "SLICE", 2)
+    monkeypatch.setattr(scans, "VISITED_PER_TURN", 2)
+    advance = scans.Scans.advance
+
+    def slowly(self):
+        if world.now_ns >= world.next_step_ns:
+            world.next_step_ns = world.now_ns + 5_000_000
+            advance(self)
+        return False
+
+    with World(ResourceSpec(), ResourceSpec("other")) as world:
+        world.reply(world.active_leader(), "resource.pause", name="ledger")
+        world.next_step_ns = 0
+        monkeypatch.setattr(scans.Scans, "advance", slowly)
+        yield world
+
+
+def successor_while_filling(world):
+    old = world.leader()
+    world.crash(old.name)
+    world.specs[0].store.down = True
+    leader = world.leader(other_than=old.name)
+    world.advance(2)  # The scan for deadlines ends.
+    world.specs[0].store.down = False
+    world.until(lambda: leader.effects.acting and leader.effects.acting.session("ledger").filling)
+    return leader
+
+
+def executed(world, leader):
+    assert leader.effects.acting.session("ledger").filling
+    world.reply(leader, "resource.resume", name="ledger")
+    world.settle()
+    return [each.operation_id for each in world.specs[0].store.operations]
+
+
+def test_other_resources_are_served_while_a_queue_is_filled(world):
+    world.done(world.leader(), *INHERITED, lane="one", wait=Wait.COMMITTED)
+    leader = successor_while_filling(world)
+    world.done(leader, "elsewhere", resource="other")
+    world.done(leader, "meanwhile", lane="one", wait=Wait.COMMITTED)
+    assert executed(world, leader) == [*INHERITED, "meanwhile"]
+
+
+@pytest.mark.parametrize("position", [0, 39], ids=["already queued", "not yet queued"])
+def test_a_command_that_is_redriven_meanwhile_takes_the_last_place(world, position):
+    leader, ids = world.leader(), [*INHERITED, "last"]
+    frame = [Command(each, "ledger", "credit", "one", b"{}") for each in ids]
+    frame[position] = frame[position]._replace(deadline_ns=leader.loop.cluster_time_ns() + 8 * 10**9)
+    requests = [SubmitRequest(1000 + at, Wait.COMMITTED, encode(each)) for at, each in enumerate(frame)]
+    leader.service.submit(world.connection, requests)
+    world.advance(0.1)
+    leader = successor_while_filling(world)
+    world.next_step_ns = world.now_ns + 8 * 10**9
+    world.until(lambda: leader.operation(ids[position]).state is OperationState.DEAD, within_s=8)
+    world.reply(leader, "command.redrive", id=ids[position])
+    ids.append(ids.pop(position))
+    assert executed(world, leader) == ids
+
+
+def test_a_turn_does_a_bounded_share_of_each_scan():
+    visited = []
+
+    def scan(name, count):
+        for part in scans.in_slices(range(count)):
+            visited.extend((name, each) for each in part)
+            yield len(part)
+
+    running = scans.Scans()
+    running.add(scan("long", 25_500))
+    running.add(scan("short", 1000))
+    assert running.advance()
+    assert (len(visited), sum(name == "short" for name, _ in visited)) == (scans.VISITED_PER_TURN, 1000)
+    assert [running.advance(), running.advance()] == [True, False]
+    assert [each for name, each in visited if name == "long"] == list(range(25_500))

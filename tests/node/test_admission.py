@@ -1,0 +1,103 @@
+"""The limits on a resource's unfinished commands."""
+
+import pytest
+
+from fencepost.raft.effects.policy import DispatchPolicy
+from fencepost.raft.node import admission
+from fencepost.raft.outbox.backlog import Limits
+from fencepost.raft.outbox.codec import Command, encode
+from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait
+
+from .world import ResourceSpec, World
+
+NEXT_CENTURY_NS = 4 * 10**18
+
+
+@pytest.fixture
+def world():
+    limited = ResourceSpec(dispatch=DispatchPolicy(limits=Limits(4, 1000)))
+    with World(limited, ResourceSpec("other")) as world:
+        world.reply(world.active_leader(), "resource.pause", name="ledger")
+        yield world
+
+
+def codes(world, *frames):
+    """Send the frames in one turn. Returns the code of each answer, which is empty if the command was accepted."""
+    leader, numbers = world.leader(), []
+    for frame in frames:
+        first = 1000 + len(world.connection.answers) + len(numbers)
+        requests = [SubmitRequest(at, Wait.COMMITTED, encode(each)) for at, each in enumerate(frame, first)]
+        numbers += [each.request_id for each in requests]
+        leader.process.loop.call_soon(leader.service.submit, world.connection, requests)
+    return [world.answer(number).code for number in numbers]
+
+
+def commands(ids, resource="ledger", lane="", payload=b"{}", not_before_ns=0):
+    return [Command(each, resource, "credit", lane, payload, not_before_ns) for each in ids]
+
+
+def test_a_full_resource_keeps_out_only_its_own_new_commands(world):
+    assert codes(world, commands("abc"), commands("de") + commands("x", "other")) == ["", "", "", "", "BUSY", ""]
+    leader = world.leader()
+    answer = world.answer(world.submit(leader, "e")[0])
+    assert (answer.status, answer.code) == (AnswerStatus.RETRY, "BUSY")
+    assert "'ledger'" in answer.detail
+    assert "4 (max_pending)" in answer.detail
+    assert codes(world, commands("a")) == [""]
+    world.reply(leader, "command.cancel", id="a")
+    assert codes(world, commands("ef")) == ["", "BUSY"]
+
+
+def test_payloads_are_limited(world):
+    assert codes(world, commands("abc", payload=b'"%b"' % (b"x" * 600))) == ["", "", "BUSY"]
+    assert "max_pending_size" in world.answer(world.submit(world.leader(), "c")[0]).detail
+
+
+def test_scheduled_commands_have_their_own_limit(world):
+    assert codes(world, commands("abcde", not_before_ns=NEXT_CENTURY_NS)) == ["", "", "", "", "BUSY"]
+    assert codes(world, commands("vwxyz")) == ["", "", "", "", "BUSY"]
+
+
+def test_a_lane_does_not_overtake_its_refused_command(world):
+    later = commands("abcde", lane="one", not_before_ns=NEXT_CENTURY_NS)
+    assert codes(world, later + commands("x", lane="one") + commands("y", lane="two"))[4:] == ["BUSY", "BUSY", ""]
+
+
+def test_a_new_leader_counts_what_is_in_the_log(world):
+    assert codes(world, commands("abc")) == ["", "", ""]
+    old = world.leader()
+    world.isolate(old.name)
+    (lost,) = world.submit(old, "lost")
+    world.active_leader(other_than=old.name)
+    world.heal()
+    assert world.answer(lost).status != AnswerStatus.DONE
+    world.settle_log()
+    world.lead(old.name)
+    world.active_leader()
+    assert codes(world, commands("de")) == ["", "BUSY"]
+
+
+def test_undefined_resources_share_one_limit(world, monkeypatch):
+    monkeypatch.setattr(admission, "Limits", lambda: Limits(3, 1000))
+    assert codes(world, commands("ab", "typo"), commands("cd", "tpyo")) == ["", "", "", "BUSY"]
+    assert codes(world, commands("e", "third") + commands("f")) == ["BUSY", ""]
+
+
+def test_the_names_of_undefined_resources_are_limited(world, monkeypatch):
+    monkeypatch.setattr(admission, "UNDEFINED_NAMES_MAX", 2)
+    frame = [Command(f"op-{at}", name, "credit", "", b"{}") for at, name in enumerate("abca")]
+    assert codes(world, frame) == ["", "", "BUSY", ""]
+
+
+def test_a_backlog_is_reported_before_it_is_full(world):
+    leader = world.leader()
+    codes(world, commands("ab"))
+    world.advance(1)
+    assert not world.logged("backlog_near_limit")
+    codes(world, commands("c"))
+    world.advance(2)
+    backlog = world.reply(leader, "status")["resources"]["ledger"]["backlog"]
+    assert (backlog["commands"], backlog["payload_bytes"], backlog["used"], backlog["warning"]) == (3, 6, 0.75, True)
+    assert [line["percent"] for line in world.logged("backlog_near_limit")] == [75]
+    world.reply(leader, "resource.resume", name="ledger")
+    world.until(lambda: world.logged("backlog_shrunk"))
