@@ -82,6 +82,7 @@ def _outbox(data: bytes) -> dict[str, Any]:
         case Command():
             body |= {"lane": record.lane or None, "payload": json_or_text(record.payload)}
             body = {name: value for name, value in body.items() if value or not name.endswith("_ns")}
+            body |= {"metadata": dict(record.metadata)} if record.metadata else {}
         case Dispatch():
             body["attempts"] = [row._asdict() for row in body.pop("rows")]
         case Outcome():

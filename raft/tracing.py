@@ -1,4 +1,4 @@
-"""The connection to OpenTelemetry (docs/metadata.md).
+"""Carries a trace from a submitter to a handler, and connects it to OpenTelemetry (docs/metadata.md).
 
 The library is used only if the process has imported it already, so that programs without it pay nothing.
 """
@@ -6,22 +6,62 @@ The library is used only if the process has imported it already, so that program
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
 
-from .metadata import trace_context
+from .metadata import NO_METADATA, trace_context
 
-_API = "opentelemetry.trace"
+if TYPE_CHECKING:
+    from opentelemetry.context import Context
+    from opentelemetry.trace import Span
 
-
-def current_trace() -> dict[str, str]:
-    """The trace context of the caller's span; empty if there is none."""
-    # The attribute is missing while another thread is still importing the module.
-    current_span = getattr(sys.modules[_API], "get_current_span", None) if _API in sys.modules else None
-    return {} if current_span is None else _context_of(current_span())
+_HANDLED: ContextVar[Mapping[str, str]] = ContextVar("fencepost_trace", default=NO_METADATA)
+"""The trace context of the command whose handler is running."""
 
 
-def _context_of(span: object) -> dict[str, str]:
-    context = span.get_span_context()  # type: ignore[attr-defined]
+def has_opentelemetry() -> bool:
+    return "opentelemetry.trace" in sys.modules
+
+
+def current_trace() -> Mapping[str, str]:
+    """The trace context of the caller's span, or else of the command that it handles. Empty if there is none."""
+    if "opentelemetry.trace" in sys.modules:
+        from opentelemetry.trace import get_current_span
+
+        return trace_of(get_current_span()) or _HANDLED.get()
+    return _HANDLED.get()
+
+
+def trace_of(span: Span) -> dict[str, str]:
+    context = span.get_span_context()
     if not context.is_valid:
         return {}
     parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
     return trace_context({"traceparent": parent, "tracestate": context.trace_state.to_header()})
+
+
+def parent_of(trace: Mapping[str, str]) -> Context:
+    """The OpenTelemetry context for a trace context. It does not depend on the application's choice of propagators."""
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    return TraceContextTextMapPropagator().extract(trace)
+
+
+@contextmanager
+def continuing(metadata: Mapping[str, str]) -> Iterator[None]:
+    """Put the spans that the body starts, and the commands that it submits, into this command's trace."""
+    trace = trace_context(metadata)
+    with ExitStack() as stack:
+        stack.callback(_HANDLED.set, _HANDLED.get())
+        _HANDLED.set(trace)
+        if trace and has_opentelemetry():
+            from opentelemetry.context import attach, detach
+
+            stack.callback(detach, attach(parent_of(trace)))
+        try:
+            yield
+        except GeneratorExit:
+            stack.pop_all()  # An abandoned task is being garbage-collected, in a context that is not its own.
+            raise

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ...raft.core.errors import CommandInvalid, FencepostError
-from ...raft.outbox.codec import Command, check_command
+from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
 from ...raft.values import encode, shown
 from ..payload import parse_json
 from .formats import Record
@@ -44,6 +44,10 @@ class Fields:
     payload: str = ""
     """Empty: the whole line is the payload."""
     lane_required: bool = False
+    metadata: tuple[str, ...] = ()
+    shared_metadata: dict[str, str] = field(default_factory=dict)
+    """Not a path, but what every command gets. The same goes for ``trace``."""
+    trace: dict[str, str] = field(default_factory=dict)
 
 
 def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str, fields: Fields) -> Row | Refusal:
@@ -64,10 +68,12 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
         if payload is _MISSING:
             raise CommandInvalid(f"the line has no {fields.payload!r}, where --payload-field looks for the payload")
         command = Command(operation_id, resource, effect, lane, encode(payload))
+        if fields.metadata or fields.shared_metadata:
+            command = with_metadata(command, fields.shared_metadata | _metadata(value, fields.metadata))
         check_command(command)
     except CommandInvalid as error:
         return Refusal(line, operation_id, error)
-    return Row(line, command)
+    return Row(line, with_trace(command, fields.trace))
 
 
 def find(value: Any, path: str) -> Any:
@@ -93,6 +99,16 @@ def _name(value: Any, path: str, what: str) -> str:
     if isinstance(found, bool) or not isinstance(found, (str, int)):
         raise CommandInvalid(f"the {what} at {path} is {shown(found)}, not a string or an integer")
     return str(found)
+
+
+def _metadata(value: Any, paths: tuple[str, ...]) -> dict[str, str]:
+    """A single value gets the last part of its path as its key. Missing and empty values are left out."""
+    found: dict[str, Any] = {}
+    for path in paths:
+        each = find(value, path)
+        found |= each if isinstance(each, dict) else {path.rpartition(".")[2]: each}
+    given = {key: each for key, each in found.items() if each not in (_MISSING, None, "")}
+    return {key: str(each) if type(each) is int else each for key, each in given.items()}
 
 
 async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:

@@ -11,6 +11,7 @@ from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Wait
 from ..app import Session
 from ..input_files import open_source
+from ..metadata import environment_trace, metadata_option
 from ..payload import ReplayingRounded
 from ..unknown_names import warning_if_unknown
 from .formats import records
@@ -31,6 +32,9 @@ async def submit_bulk(
         lane=options["lane_field"],
         payload=options["payload_field"],
         lane_required=options["lane_missing"] == "error",
+        metadata=options["metadata_field"],
+        shared_metadata=metadata_option(options["metadata"]),
+        trace=environment_trace(),
     )
     # Report an invalid name once, not for every line.
     check_command(Command("-", resource, effect, "", b""))

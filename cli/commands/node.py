@@ -15,6 +15,7 @@ from ...resources.common.settings import format_duration
 from ...runtime.config import NodeConfiguration, definitions_digest
 from ...runtime.config_file import invalid, load
 from ...runtime.definitions import check_definitions
+from ...runtime.telemetry import exporting_spans
 from ...runtime.tls import load_tls, tls_status
 from ...storage.formatting import IDENTITY
 from ...storage.reader import load_identity
@@ -60,7 +61,8 @@ def start(session: Session, path: Path, overrides: tuple[str, ...]) -> int:
             ends.append(schedule_exit(code))
 
     try:
-        return run_async(run, loop_factory=_loop_factory())
+        with exporting_spans():
+            return run_async(run, loop_factory=_loop_factory())
     finally:
         for end in ends:
             end.cancel()

@@ -9,13 +9,14 @@ import click
 
 from ...raft.api.commands import GetCommand
 from ...raft.core.errors import CommandFailed, FencepostError, OutcomeUnknown
-from ...raft.outbox.codec import Command, check_command
+from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
 from ...raft.ports import Answer, Wait
 from ...raft.values import encode, json_or_text, suggested
 from ...runtime.operation_ids import new_operation_id
 from ...transport.client.api import Client
 from ..app import PATH, Session, UsageProblem, run_async, subcommand
 from ..input_files import read_payload, stdin_has_input
+from ..metadata import environment_trace, metadata_option
 from ..output import Unfinished
 from ..payload import ReplayingRounded, parse_json, time_option
 from ..unknown_names import confirm_at_terminal, warning_if_unknown
@@ -28,6 +29,7 @@ _BULK_ONLY = (
     "id_field",
     "lane_field",
     "payload_field",
+    "metadata_field",
     "lane_missing",
     "window",
     "resume_file",
@@ -67,6 +69,12 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 )
 @click.option("--deadline", metavar="TIME", help="If not started by then, it becomes a dead letter.")
 @click.option(
+    "--metadata",
+    metavar="KEY=VALUE",
+    multiple=True,
+    help="A string for the handler, not part of the identity. Repeatable.",
+)
+@click.option(
     "--wait", type=click.Choice(["accepted", "committed", "done"]), default="done", show_default=True,
     envvar="FENCEPOST_WAIT", help="How long to wait.",
 )  # fmt: skip
@@ -74,6 +82,9 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option("--id-field", metavar="PATH", default="id", show_default=True, help="Bulk: dotted path of the id.")
 @click.option("--lane-field", metavar="PATH", default="", help="Bulk: dotted path of the lane. Default: no lane.")
 @click.option("--payload-field", metavar="PATH", default="", help="Bulk: the payload. Default: the whole line.")
+@click.option(
+    "--metadata-field", metavar="PATH", multiple=True, help="Bulk: a metadata value, or an object of them. Repeatable."
+)
 @click.option(
     "--lane-missing", type=click.Choice(["none", "error"]), default="none", show_default=True,
     help="Bulk: what a missing lane field means.",
@@ -111,6 +122,7 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     data = encode(parse_json(read_payload(payload)))
     command = Command(operation_id, resource, effect, options["lane"], data, *times)
     check_command(command)
+    command = with_trace(with_metadata(command, metadata_option(options["metadata"])), environment_trace())
     confirm_at_terminal(session, resource, effect)
     return run_async(lambda: _submit_one(session, command, wait))
 

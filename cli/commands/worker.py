@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from ...resources.common.settings import parse_address
+from ...runtime.telemetry import exporting_spans
 from ..app import Session, run_async, subcommand
 
 
@@ -30,4 +31,5 @@ def worker(session: Session, target: str, listen: str) -> int:
 
     session.log_to_stderr("info", server=True)
     outbox = load_outbox(target)  # Before a loop runs, since Django refuses queries on a loop's thread.
-    return run_async(lambda: run_worker(outbox, listen))
+    with exporting_spans():
+        return run_async(lambda: run_worker(outbox, listen))

@@ -13,6 +13,7 @@ from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.transitions import Verdict
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, dedupes_by_position, refusal_is_definite
+from ..tracing import has_opentelemetry
 from .authority import Authority
 from .batch import Batch, attempt_of, checked, in_parts, is_definite, storable, text_of
 from .blame import OUTAGES, Suspects, diagnose
@@ -22,6 +23,7 @@ from .policy import OnDead, age_ns, judge
 from .proposing import propose
 from .queue import DispatchQueue
 from .shared_entries import SharedEntries
+from .spans import execute_with_spans
 from .throttle import Throttle
 
 BUSY_NS = 50_000_000
@@ -223,6 +225,8 @@ class Dispatcher:
             if authority.revoked:
                 return [_SKIPPED] * len(batch.attempts)
             try:
+                if has_opentelemetry():
+                    return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)
                 answer = await resource.execute(authority.token, authority.holder, batch.attempts)
                 return checked(resource.name, answer, len(batch.attempts))
             except (FenceError, ResourceUnavailable, OSError):

@@ -13,6 +13,7 @@ from urllib.parse import urljoin
 
 from ...raft.core.errors import ModeRefused
 from ...raft.core.token import FencingToken
+from ...raft.metadata import TRACE_KEYS, trace_context
 from ...raft.ports import (
     OFF,
     Answered,
@@ -192,6 +193,8 @@ class HttpResource(LocalFenceAdapter):
             # For APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
+        if attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
+            headers |= trace_context(attempt.metadata)
         try:
             reply = await self._send(template.method, joined(self._url, request.path), headers, request.body)
         except InvalidRequest as error:

@@ -10,6 +10,7 @@ from typing import Any
 
 from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
+from ...raft.metadata import trace_context
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ...raft.values import encode
 from ..common.adapter import LocalFenceAdapter
@@ -116,6 +117,8 @@ class NatsResource(LocalFenceAdapter):
             "Fencepost-Digest": attempt.digest.hex(),
             "Fencepost-Token": str(token),
         }
+        if attempt.metadata:  # Older servers also find the names of their own headers in values.
+            headers |= {name: value for name, value in trace_context(attempt.metadata).items() if "Nats-" not in value}
         started_ns = time.monotonic_ns()
         async with self._connection() as connection:
             if attempt.age_ns or not self._covers(subject):

@@ -1,4 +1,4 @@
-"""What surrounds each call of a user's function: the user's hooks, and the renewal of Django's connections."""
+"""What surrounds each call of a user's function: its trace, the user's hooks, and renewing Django's connections."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any
+
+from ...raft.tracing import continuing
 
 AroundHook = Callable[[Any], AbstractContextManager[Any] | Iterator[Any]]
 """``around(context)`` returns a context manager, or is a generator that yields once. It runs on the thread of the
@@ -40,6 +42,8 @@ async def await_within(hooks: Sequence[AroundHook], context: Any, work: Awaitabl
 
 
 def _enter(stack: ExitStack, hooks: Sequence[AroundHook], context: Any) -> None:
+    if metadata := getattr(context, "metadata", None):  # A claim has none.
+        stack.enter_context(continuing(metadata))
     for hook in hooks:
         made: Any = hook(context)
         stack.enter_context(_entered(made) if inspect.isgenerator(made) else made)

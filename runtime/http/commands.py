@@ -19,6 +19,7 @@ from ...raft import values
 from ...raft.api import commands as api
 from ...raft.api.method import Int64, QueryReply
 from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
+from ...raft.metadata import check_metadata, trace_context
 from ...raft.outbox import codec
 from ...raft.outbox.operation import AT_REST, TERMINAL, OperationState
 from ...raft.ports import Answer, Wait
@@ -66,6 +67,10 @@ class Submission(Input, frozen=True):
     id: Annotated[str, Meta(description="The operation id. Takes the place of an Idempotency-Key.")] | None = None
     not_before: Time | None = None
     deadline: Time | None = None
+    metadata: (
+        Annotated[dict[str, str], Meta(description="Strings for the handler. Not part of the command's identity.")]
+        | None
+    ) = None
 
 
 class SubmitQuery(Input, frozen=True):
@@ -149,7 +154,7 @@ async def submit_command(call: Call) -> Any:
     A repeat while this node is still answering the first request gives 409, or joins it if `wait` is given.
     """
     query, key = call.query, key_of(call.headers.get(b"idempotency-key"))
-    command = await call.parse(partial(command_of, key, query.generate_id), call.data)
+    command = await call.parse(partial(command_of, key, query.generate_id, trace_of(call)), call.data)
     operation_id, in_flight = command.operation_id, call.backend.in_flight
     first = in_flight.setdefault(operation_id, (call.session, command))
     if first[1] is not command and query.wait is None and first == (call.session, command):
@@ -179,7 +184,18 @@ def key_of(header: bytes | None) -> str | None:
         raise CommandInvalid("the Idempotency-Key is not UTF-8") from None
 
 
-def command_of(key: str | None, generate_id: bool, data: bytes, default_id: str | None = None) -> codec.Command:
+def trace_of(call: Call) -> dict[str, str]:
+    """An invalid trace context is ignored, as its standard asks."""
+    if b"traceparent" not in call.headers:
+        return {}
+    states = b",".join(value for name, value in call.scope["headers"] if name == b"tracestate")
+    parent = call.headers[b"traceparent"]
+    return trace_context({"traceparent": parent.decode("latin-1"), "tracestate": states.decode("latin-1")})
+
+
+def command_of(
+    key: str | None, generate_id: bool, trace: dict[str, str], data: bytes, default_id: str | None = None
+) -> codec.Command:
     given = decode(data, Submission)
     if key is None:
         key = given.id if given.id is not None else default_id or (new_operation_id() if generate_id else None)
@@ -192,7 +208,11 @@ def command_of(key: str | None, generate_id: bool, data: bytes, default_id: str 
         )
     payload = b"{}" if given.payload is UNSET else values.encode(given.payload)
     times = _time_ns(given.not_before), _time_ns(given.deadline)
-    return codec.Command(key, given.resource, given.effect, given.lane or "", payload, *times)
+    command = codec.Command(key, given.resource, given.effect, given.lane or "", payload, *times)
+    if given.metadata:
+        check_metadata(given.metadata)
+        command = codec.with_metadata(command, given.metadata)
+    return codec.with_trace(command, trace) if trace else command
 
 
 def _time_ns(moment: datetime | None) -> int:
@@ -226,13 +246,14 @@ async def submit_batch(call: Call) -> StreamingResponse:
 
 async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> AsyncIterator[bytes]:
     stopped: FencepostError | None = None
+    command_in = partial(command_of, None, call.query.generate_id, trace_of(call))
 
     def parse(first: int, window: bytes) -> dict[int, codec.Command | CommandInvalid]:
         found: dict[int, codec.Command | CommandInvalid] = {}
         for number, line in enumerate(window.split(b"\n"), first):
             try:
                 if line.strip():
-                    found[number] = command_of(None, call.query.generate_id, line, f"{key}-{number}" if key else None)
+                    found[number] = command_in(line, f"{key}-{number}" if key else None)
             except CommandInvalid as error:
                 found[number] = error
         return found

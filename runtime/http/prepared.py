@@ -12,7 +12,7 @@ from ...raft.core.errors import FencepostError
 from ...raft.node.admin.calls import request_failure
 from ...raft.ports import Answer, AnswerStatus
 from ...transport.http_connection import HttpConnection
-from .commands import WAITS, command_of, key_of, submitted
+from .commands import WAITS, command_of, key_of, submitted, trace_of
 from .operations import Call, error_answer, path_prefix, seconds
 
 
@@ -22,14 +22,14 @@ class PreparedSubmission:
     def __init__(self, call: Call, connection: HttpConnection) -> None:
         self._backend, self._session, self._connection = call.backend, call.session, connection
         self._prefix = path_prefix(call.scope, call.headers)
-        self._generate_id = call.query.generate_id
+        self._generate_id, self._trace = call.query.generate_id, trace_of(call)
         self._wait, self._timeout_s = WAITS[call.query.wait], seconds(call.query.timeout)
 
     def __call__(self, key: bytes | None, body: bytes) -> bool:
         """Returns False, having done nothing, to leave the request to the application."""
         backend = self._backend
         try:
-            command = command_of(key_of(key), self._generate_id, body)
+            command = command_of(key_of(key), self._generate_id, self._trace, body)
         except FencepostError:
             return False
         if command.operation_id in backend.in_flight or backend.full:
