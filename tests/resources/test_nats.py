@@ -1,6 +1,7 @@
 """The kind nats against a real server."""
 
 import asyncio
+import base64
 import json
 import signal
 import traceback
@@ -11,6 +12,7 @@ import pytest
 
 from fencepost import AttemptStatus, Command, ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.raft.ports import AttemptWithMetadata
 from fencepost.resources.nats.settings import EffectSettings, Settings
 
 from ..runtime.test_config import GOOD, problems
@@ -108,6 +110,15 @@ def test_an_invalid_subject_is_found_offline(subject):
 async def test_a_message_that_is_too_large_fails(nats, connect, size):
     nats.stream(max_msg_size=1000)
     assert await status(connect(subject="credits.all"), attempt_of(b"x" * size)) is AttemptStatus.FAILED
+
+
+async def test_a_trace_context_becomes_headers(nats, connect):
+    parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+    traced = AttemptWithMetadata.of(attempt("a"), {"traceparent": parent, "tracestate": "a=b", "user": "7"})
+    assert await status(connect(), traced) is AttemptStatus.SUCCEEDED
+    headers = base64.b64decode(nats.api("MSG.GET", seq=1)["message"]["hdrs"]).decode()
+    assert f"traceparent: {parent}\r\ntracestate: a=b\r\n" in headers
+    assert "user" not in headers
 
 
 async def test_the_horizon_follows_the_current_window(nats, connect):
@@ -219,6 +230,7 @@ def test_a_misplaced_token_is_not_shown(tmp_path):
 
 KILL_AFTER_PUBLISHING = """
 import os
+from fencepost.raft.ports import AttemptWithMetadata
 from fencepost.resources.nats.adapter import NatsResource
 execute = NatsResource.execute
 async def execute_and_die(self, token, holder, attempts):
