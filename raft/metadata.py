@@ -83,7 +83,7 @@ def trace_context(source: Mapping[str, str]) -> dict[str, str]:
 
 def add_trace(metadata: Mapping[str, str], trace: Mapping[str, str]) -> Mapping[str, str]:
     """Add a trace context, unless the metadata has its own or would then be refused."""
-    if not trace or not isinstance(metadata, Mapping) or "traceparent" in metadata:
+    if not trace or "traceparent" in metadata:
         return metadata
     merged = {**metadata, **trace}
     try:

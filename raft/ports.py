@@ -280,7 +280,7 @@ class Attempt(NamedTuple):
         return NO_METADATA
 
 
-class AttemptWithMetadata(CarriesMetadata, Attempt):  # type: ignore[misc]  # both define _replace
+class AttemptWithMetadata(CarriesMetadata, Attempt):
     @classmethod
     def of(cls, fields: Iterable[Any], metadata: Mapping[str, str]) -> Attempt:
         attempt = tuple.__new__(cls, fields)

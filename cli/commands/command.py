@@ -47,7 +47,7 @@ _SHOW_COLUMNS = (
     "error",
     Column("waiting", lambda row: row.explanation or row.waiting_reason or None),
     "payload",
-    Column("metadata", lambda row: row.get("metadata") or None),
+    Column("metadata", lambda row: row.metadata or None),
     "follows",
     Column("follow-ups", lambda row: ", ".join(map(_follow_up_text, row.follow_ups)) or None),
     "next try=earliest_try_ns",

@@ -76,7 +76,7 @@ class Command(NamedTuple):
         return NO_METADATA
 
 
-class CommandWithMetadata(CarriesMetadata, Command):  # type: ignore[misc]  # both define _replace
+class CommandWithMetadata(CarriesMetadata, Command):
     pass
 
 

@@ -28,7 +28,6 @@ path = "shop.db"
 [resources.api]
 kind = "http"
 url = "{url}"
-guarantee = "keyed"
 [resources.api.effects.charge]
 path = "/charges/{{operation_id}}"
 """

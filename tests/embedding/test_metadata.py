@@ -99,7 +99,6 @@ async def test_each_attempt_is_a_span_in_the_submitters_trace(spans):
 async def test_below_level_3_a_trace_is_dropped_and_other_metadata_is_refused(cause, spans, monkeypatch):
     if cause == "level":
         monkeypatch.setattr("fencepost.raft.node.admin.levels.SUPPORTED_LEVEL", 2)
-        monkeypatch.setattr("fencepost.raft.node.admin.levels.FeatureLevels._first_entry_data", lambda self: b"")
     else:
         welcomed = ClientLink._welcomed
         monkeypatch.setattr(

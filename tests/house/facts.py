@@ -194,6 +194,9 @@ LIMITS = {
         ("raft.outbox.codec:OPERATION_ID_BYTES_MAX", "Operation id, in UTF-8", "COMMAND_INVALID"),
         ("raft.outbox.codec:NAME_BYTES_MAX", "Resource or effect name", "COMMAND_INVALID"),
         ("raft.outbox.codec:LANE_BYTES_MAX", "Lane", "COMMAND_INVALID"),
+        ("raft.metadata:ENTRIES_MAX", "Metadata entries", "COMMAND_INVALID"),
+        ("raft.metadata:KEY_BYTES_MAX", "Metadata key", "COMMAND_INVALID"),
+        ("raft.metadata:BYTES_MAX", "Metadata keys and values together", "COMMAND_INVALID"),
         (
             "resources.common.outcomes:RESULT_BYTES_MAX",
             "SQL or Redis result",

@@ -15,7 +15,7 @@ from ...raft.outbox import codec
 from ...raft.times import moment_ns
 
 
-class Command(CarriesMetadata, codec.Command):  # type: ignore[misc]  # both define _replace
+class Command(CarriesMetadata, codec.Command):
     """A command to submit: ``effect`` is executed on ``resource`` with ``payload``, once for each ``operation_id``.
 
     Commands with the same resource and ``lane`` execute in order; those without a lane are unordered. The payload is
