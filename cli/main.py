@@ -203,6 +203,7 @@ debug = FencepostGroup(
     examples=("fencepost status", 'fencepost submit ledger credit \'{"account": "a", "cents": 5}\''),
     lazy={
         "demo": ".commands.demo:demo",
+        "dev": ".commands.dev:dev",
         "cluster": cluster,
         "node": node,
         "member": member,

@@ -9,8 +9,9 @@ import os
 import platform
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from ..raft.core.errors import FencepostError
 from ..raft.effects.runtime import ThreadRuntime
@@ -22,9 +23,12 @@ from .parts import Parts
 from .systemd import Notifier
 
 
-async def run_node(configuration: NodeConfiguration) -> int:
+async def run_node(
+    configuration: NodeConfiguration, *, companion: Callable[[], Coroutine[Any, Any, None]] | None = None
+) -> int:
     """Run one node until SIGTERM or SIGINT, or until it fails. SIGHUP reloads it. Returns the exit code.
 
+    ``companion`` runs once the node has started, and is cancelled when it stops. If it ends first, so does the node.
     Settings of the whole process are made here and nowhere else: it is this node's alone.
     Raises ConfigurationError or StorageError when the node cannot even start.
     """
@@ -46,9 +50,10 @@ async def run_node(configuration: NodeConfiguration) -> int:
         settle_process()
         await node.start()
         systemd.ready()
-        stopping = loop.create_task(stop.wait())
-        await asyncio.wait((stopping, node.loop.failed), return_when=asyncio.FIRST_COMPLETED)
-        stopping.cancel()
+        tasks = [loop.create_task(work()) for work in (stop.wait, companion) if work is not None]
+        await asyncio.wait((*tasks, node.loop.failed), return_when=asyncio.FIRST_COMPLETED)
+        for ended in [task for task in tasks if not task.cancel()]:
+            ended.result()
         systemd.stopping()
         if node.loop.failed.done():
             error = node.loop.failed.result()

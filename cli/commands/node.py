@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -45,17 +45,22 @@ _overrides = click.option(
 )
 @_overrides
 def start(session: Session, path: Path, overrides: tuple[str, ...]) -> int:
+    from ...runtime.process import run_node
+
     configuration = load(path, overrides=overrides)
+    return serve(session, configuration, lambda: run_node(configuration))
+
+
+def serve(session: Session, configuration: NodeConfiguration, run_node: Callable[[], Awaitable[int]]) -> int:
+    """Give this process to a node. Returns the exit code."""
     session.log_to_stderr(configuration.node.log_level, server=True)
     # A hung effect thread or disk must not keep the process from exiting.
     ends: list[threading.Timer] = []
 
     async def run() -> int:
-        from ...runtime.process import run_node
-
         code = 1
         try:
-            code = await run_node(configuration)
+            code = await run_node()
             return code
         finally:
             ends.append(schedule_exit(code))

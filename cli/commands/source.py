@@ -11,7 +11,8 @@ import click
 from ...raft.core.errors import ConfigurationError
 from ...resources.common.settings import did_you_mean
 from ...runtime.config_file import load
-from ...runtime.sources.settings import as_source
+from ...runtime.sources.settings import SourceSettings, as_source
+from ...runtime.sources.table import Location
 from ..app import PATH, Session, subcommand
 
 
@@ -46,12 +47,7 @@ async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool
     schema = sources[name].migration() if upgrade and sql else sources[name].schema()
     result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
     if not sql:
-        table = sources[name].connector(os.environ)()
-        try:
-            with as_source(name):
-                location = await table.create(in_schema)
-        finally:
-            await table.close()
+        location = await create_table(sources[name], in_schema)
         result["table"] = location.table
         lines = [f"source {name}: the table {location.table} is ready"]
         if location.migrated:
@@ -59,3 +55,12 @@ async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool
         if first := location.skipped_schema:
             lines.append(f"It existed already. For a separate table in {first}, add --schema {shlex.quote(first)}")
     session.render.show_text("SourceInit", result, lines)
+
+
+async def create_table(source: SourceSettings, schema: str = "") -> Location:
+    table = source.connector(os.environ)()
+    try:
+        with as_source(source.name):
+            return await table.create(schema)
+    finally:
+        await table.close()

@@ -62,7 +62,7 @@ SPECIFIED = {
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
     "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
-    "cluster upgrade", "source init",
+    "cluster upgrade", "source init", "dev",
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release",
@@ -189,7 +189,7 @@ def test_help_opens_with_two_examples_that_work(
 ) -> None:
     started: list[NodeConfiguration | ProxySettings] = []
 
-    async def run_node(configuration: NodeConfiguration) -> int:
+    async def run_node(configuration: NodeConfiguration, companion: object = None) -> int:
         started.append(configuration)
         return 0
 

@@ -11,7 +11,7 @@ PACKAGE = ROOT / "src" / "fencepost"
 FOLDERS = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen")
 """The real folders behind the links in src/fencepost."""
 
-FRONT_DOORS = ("__init__.py", "testing.py", "plugin.py", "guards.py")
+FRONT_DOORS = ("__init__.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
 """The modules that lie in src/fencepost itself and give out names."""
 
 BUILD_FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE")
@@ -44,3 +44,10 @@ def copy_sources(target: Path) -> Path:
     for name in (*FOLDERS, "src"):
         shutil.copytree(ROOT / name, target / name, symlinks=True, ignore=litter)
     return target
+
+
+def example_files(name: str) -> list[tuple[Path, str]]:
+    """The source files of ``examples/NAME`` by relative path, without the data that a run has left there."""
+    folder = ROOT / "examples" / name
+    paths = sorted(path for path in folder.rglob("*") if path.suffix in (".py", ".toml", ".html"))
+    return [(path.relative_to(folder), path.read_text(encoding="utf-8")) for path in paths]

@@ -1,0 +1,142 @@
+"""``fencepost dev``, in a process of its own."""
+
+import json
+import shlex
+import signal
+import sqlite3
+import subprocess
+from contextlib import ExitStack, closing, contextmanager
+from urllib.request import urlopen
+
+import pytest
+
+from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, node_command
+
+from ..waiting import eventually
+from .running import run, run_json
+
+LEDGER = """
+[resources.ledger]
+kind = "sqlite"
+path = "app.db"
+schema = "CREATE TABLE IF NOT EXISTS entries(cents INTEGER)"
+effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
+"""
+SOURCE = """
+[sources.{name}]
+kind = "sqlite"
+path = "{name}.db"
+"""
+
+
+class Dev:
+    def __init__(self, process, log):
+        self.process, self.log = process, log
+        line = process.stdout.readline()
+        assert line, log.read_text()
+        self.printed = json.loads(line)
+
+    def submit(self, effect, cents, *flags):
+        payload = json.dumps({"cents": cents})
+        return run_json("submit", "ledger", effect, payload, "--endpoints", self.printed["client"], *flags)[1]["state"]
+
+    def wait_until_it_says(self, text):
+        eventually(lambda: text in self.log.read_text(), within_s=30, what=text)
+
+
+@pytest.fixture
+def dev(tmp_path, monkeypatch):
+    (tmp_path / "tmp").mkdir()
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
+
+    @contextmanager
+    def start(*arguments):
+        with ExitStack() as stack, (tmp_path / "dev.log").open("w") as log:
+            address = free_peer_addresses(["n1"], reserved=stack)["n1"]
+            command = [*node_command(), "dev", *arguments, "--address", address, "-o", "jsonl"]
+            with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=log, text=True) as process:
+                try:
+                    yield Dev(process, tmp_path / "dev.log")
+                finally:
+                    process.terminate()
+
+    return start
+
+
+def sql(path, statement):
+    with closing(sqlite3.connect(path, timeout=30)) as database, database:
+        return database.execute(statement).fetchall()
+
+
+@pytest.mark.servers
+def test_sample_needs_no_file_and_leaves_nothing(dev, tmp_path, monkeypatch):
+    monkeypatch.setenv("FENCEPOST_NODE_DATA_DIR", str(tmp_path / "real"))
+    with dev() as node:
+        with urlopen(node.printed["page"]) as page:
+            assert b"<html" in page.read()
+        code, answer = run_json(*shlex.split(node.printed["next"][-1])[1:])
+        assert (code, answer["state"]) == (0, "succeeded")
+        node.process.send_signal(signal.SIGHUP)
+        assert node.process.wait(30) == 0
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["dev.log", "tmp"]
+
+
+@pytest.mark.endure
+def test_creates_sources_and_reloads(dev, tmp_path):
+    file = tmp_path / "app" / "definitions.toml"
+    file.parent.mkdir()
+    file.write_text(LEDGER + SOURCE.format(name="first"))
+    enqueue = """INSERT INTO fencepost_outbox(resource, effect, payload) VALUES ('ledger', '{}', '{{"cents": {}}}')"""
+    with dev("app/definitions.toml") as node:
+        sql(file.parent / "first.db", enqueue.format("credit", 1))
+        file.write_text(LEDGER + "efects.debit.sql = 'x'")
+        node.wait_until_it_says("was not reloaded")
+        assert node.submit("credit", 2) == "succeeded"
+
+        debit = 'effects.debit.sql = "INSERT INTO entries VALUES (-:cents)"'
+        file.write_text(LEDGER + debit + SOURCE.format(name="first") + SOURCE.format(name="second"))
+        node.wait_until_it_says("Reloaded")
+        sql(file.parent / "second.db", enqueue.format("debit", 3))
+        entries = "SELECT cents FROM entries ORDER BY cents"
+        eventually(lambda: sql(file.parent / "app.db", entries) == [(-3,), (1,), (2,)], within_s=30, what="entries")
+
+
+@pytest.mark.endure
+def test_next_run_takes_over_the_databases(dev, tmp_path):
+    (tmp_path / "resources.toml").write_text(LEDGER + SOURCE.format(name="app"))
+    for cents in (1, 2):
+        with dev() as node:
+            assert node.submit("credit", 7, "--id", "same") == "succeeded"
+            assert node.submit("credit", cents) == "succeeded"
+            node.process.kill()
+    assert sql(tmp_path / "app.db", "SELECT cents FROM entries") == [(7,), (1,), (2,)]
+
+
+@pytest.mark.endure
+async def test_leaves_the_database_of_a_real_cluster_alone(dev, tmp_path):
+    async with LocalCluster(tmp_path, nodes=["n1"], definitions=LEDGER, cluster_id="real") as cluster:
+        cluster.start()
+        await cluster.ready()
+    (tmp_path / "resources.toml").write_text(LEDGER)
+    with dev() as node:
+        node.wait_until_it_says("'real'")
+    assert sql(tmp_path / "app.db", "SELECT cluster FROM fencepost_fence") == [("real",)]
+
+
+@pytest.mark.parametrize(
+    ("text", "flags", "says"),
+    [
+        (None, (), "cannot read"),
+        (LEDGER + "efects = 1", (), "given.toml:7"),
+        (LEDGER.replace("INSERT INTO", "INSERT ONTO"), (), "resources.ledger.effects.credit"),
+        (LEDGER, ("--address", "0.0.0.0:7001"), "only on loopback"),
+    ],
+)
+def test_refuses_to_start(tmp_path, text, flags, says):
+    if text:
+        (tmp_path / "given.toml").write_text(text)
+    address = free_peer_addresses(["n1"])["n1"]
+    result = run("dev", str(tmp_path / "given.toml"), "--address", address, *flags)
+    assert result.exit_code == 2
+    assert says in result.stderr
+    assert "n1.toml" not in result.stderr
