@@ -6,7 +6,6 @@ import contextlib
 import importlib.util
 import os
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +13,7 @@ from pathlib import Path
 from types import ModuleType
 
 from tests.house.test_docs import free_distance
-from tests.house.tree import ROOT
+from tests.house.tree import ROOT, example_files
 
 _PORT = re.compile(r"127\.0\.0\.1:(\d+)")
 
@@ -22,10 +21,10 @@ _PORT = re.compile(r"127\.0\.0\.1:(\d+)")
 def copied(name: str, folder: Path) -> Path:
     """A copy of `examples/NAME` in `folder`, with every address moved by one distance."""
     place = folder / name
-    shutil.copytree(ROOT / "examples" / name, place)
-    sources = {path: path.read_text(encoding="utf-8") for path in sorted(place.glob("*.py"))}
+    sources = {place / path: text for path, text in example_files(name)}
     distance = free_distance({int(port) for text in sources.values() for port in _PORT.findall(text)})
     for path, text in sources.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(_PORT.sub(lambda found: f"127.0.0.1:{int(found[1]) + distance}", text), encoding="utf-8")
     return place
 

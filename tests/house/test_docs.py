@@ -22,7 +22,7 @@ from fencepost.resources.registry import built_in_kinds
 
 from ..cli.running import run
 from .documents import RUN, SHOWN, Block, Command, blocks, commands, matches
-from .tree import ROOT
+from .tree import ROOT, example_files
 
 PAGES = sorted(
     page
@@ -89,8 +89,8 @@ def with_examples(found: Iterator[Block]) -> Iterator[Block]:
     """Insert a file block for each file of the examples that blocks ask for."""
     for block in found:
         if block.example:
-            for path in sorted((ROOT / "examples" / block.example).glob("*.*")):
-                yield block._replace(file=page_id(path), text=path.read_text(encoding="utf-8"))
+            for path, text in example_files(block.example):
+                yield block._replace(file=f"examples/{block.example}/{path}", text=text)
         yield block
 
 

@@ -1,0 +1,28 @@
+"""Settings for development. The shop uses PostgreSQL if DATABASE_URL is set, and otherwise the file shop.db."""
+
+import os
+from pathlib import Path
+
+DEBUG = True
+SECRET_KEY = "for development only"
+INSTALLED_APPS = ["shop"]
+ROOT_URLCONF = "shop.views"
+TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+TIME_ZONE = "UTC"
+
+if url := os.environ.get("DATABASE_URL"):
+    from psycopg.conninfo import conninfo_to_dict
+
+    options = conninfo_to_dict(url)
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname", ""), "OPTIONS": options}
+else:
+    # The node writes to the same file, so a transaction must take the write lock when it begins.
+    options = {"transaction_mode": "IMMEDIATE"}
+    database = {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": Path(__file__).parents[1] / "shop.db",
+        "OPTIONS": options,
+    }
+
+DATABASES = {"default": {**database, "CONN_MAX_AGE": 60, "CONN_HEALTH_CHECKS": True}}

@@ -1,0 +1,45 @@
+"""examples/shop, started with its one command. docs/application.md walks through it on SQLite."""
+
+import tomllib
+
+import pytest
+
+from ..house.documents import blocks
+from ..house.tree import ROOT, example_files
+from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
+from ..waiting import eventually
+from .programs import copied, running
+from .shop import Shop
+
+
+def test_definitions_differ_only_in_the_database():
+    def without_database(name):
+        tables = tomllib.loads((ROOT / "examples" / "shop" / name).read_text())
+        for table in (tables["sources"]["shop"], tables["resources"]["shop"]):
+            for key in ("kind", "path", "url_env"):
+                table.pop(key, None)
+        return tables
+
+    assert without_database("resources.toml") == without_database("resources.postgres.toml")
+
+
+def test_the_page_quotes_the_example():
+    sources = "".join(text for _, text in example_files("shop"))
+    excerpts = [each for each in blocks(ROOT / "docs" / "application.md", ROOT) if each.language in ("python", "toml")]
+    assert excerpts
+    assert [each.line for each in excerpts if each.text not in sources] == []
+
+
+@pytest.mark.endure
+@pytest.mark.servers
+def test_runs_on_postgres_by_a_url(postgres, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("DATABASE_URL", postgres.url)
+    shop = Shop(copied("shop", tmp_path))
+    with running(shop.folder) as processes:
+        processes.start("shop", "run.py")
+        eventually(lambda: shop.order(email="a@example.org", cents=250, card="good"), within_s=60, what="an order")
+        eventually(lambda: shop.show(1)["receipts"], within_s=60, what="a receipt")
+        assert shop.show(1) == {"state": "succeeded", "receipts": ["a@example.org paid 2.50 for order 1"]}
+        assert "Traceback" not in processes.said("shop")
+    assert [tuple(row) for row in postgres.query("SELECT state, payment FROM shop_order")] == [("succeeded", "ch_1")]
+    assert not (shop.folder / "shop.db").exists()

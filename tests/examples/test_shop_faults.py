@@ -1,0 +1,266 @@
+"""examples/shop on three nodes, two workers and PostgreSQL, while each of them fails.
+
+The full run: ``SHOP_ORDERS=20000 pytest -m endure -s tests/examples/test_shop_faults.py``.
+"""
+
+import asyncio
+import itertools
+import os
+import signal
+from collections import Counter, deque
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+
+import pytest
+
+from fencepost import FencepostError
+from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.cluster.servers import free_port, reachable
+from fencepost.raft.api.commands import CancelCommand, ListCommands, ResolveCommand
+
+from ..servers.postgres import PostgresServer
+from ..servers.program import running as server
+from ..waiting import eventually_async
+from .programs import copied, running
+from .shop import Shop
+
+pytestmark = [pytest.mark.endure, pytest.mark.servers]
+
+ORDERS = int(os.environ.get("SHOP_ORDERS", "1000"))
+ROUNDS = max(1, ORDERS // 4000)
+WITHIN_S = 120 + ORDERS / 50
+APPLICATION = "django.core.wsgi:get_wsgi_application()"
+UNFINISHED = ("committed", "dispatched", "retry-wait", "in-doubt")
+
+# The shop's own handlers, with faults that strike inside the handler's call. Each is armed by creating a file.
+WORKER = """\
+import ctypes, os, pathlib, signal
+from django.db import transaction
+from django.db.models.signals import post_save
+from shop.effects import outbox
+
+def claim(fault):
+    try:
+        os.unlink(fault)
+    except FileNotFoundError:
+        return False
+    return True
+
+def receipt_saved(**_):
+    pathlib.Path(f"served-by-{os.getpid()}").touch()
+    if claim("hold-gil"):
+        ctypes.PyDLL(None).sleep(10)  # Unlike CDLL, it keeps the GIL during a call.
+        pathlib.Path("held-gil").touch()
+    if claim("die"):
+        transaction.on_commit(lambda: signal.raise_signal(signal.SIGKILL))
+
+post_save.connect(receipt_saved)
+"""
+
+
+def order_form(number):
+    """Of 50 orders, two are declined, two go in doubt, and one waits until it is cancelled."""
+    card = {1: "declined", 2: "declined", 3: "error-before", 4: "error-after"}.get(number % 50, "good")
+    form = {"email": f"customer{number}@example.org", "cents": 100 + number, "card": card}
+    return {**form, "pay_tomorrow": "on"} if number % 50 == 5 else form
+
+
+@asynccontextmanager
+async def balancer(address, ports):
+    """Gives each connection to the next worker that accepts it."""
+    order = deque(ports)
+
+    async def copy(reader, writer):
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+    async def serve(reader, writer):
+        order.rotate()
+        with closing(writer):
+            for port in list(order):
+                with suppress(OSError):
+                    from_worker, to_worker = await asyncio.open_connection("127.0.0.1", port)
+                    await asyncio.gather(copy(reader, to_worker), copy(from_worker, writer))
+                    return
+
+    async with asyncio.TaskGroup() as connections:
+        listener = await asyncio.start_server(lambda *pair: connections.create_task(serve(*pair)), *address.split(":"))
+        with closing(listener):
+            yield
+
+
+async def until(look, what):
+    async def looking():
+        return look()
+
+    return await eventually_async(looking, within_s=WITHIN_S, what=what)
+
+
+async def commands(client, **filters):
+    found, after = [], 0
+    while True:
+        page = await client.ask(ListCommands(limit=1000, after_index=after, **filters))
+        found += page.commands
+        if not (after := page.next_after):
+            return found
+
+
+class Run:
+    def __init__(self, shop, processes, cluster, database):
+        self.shop, self.processes, self.cluster, self.database = shop, processes, cluster, database
+        self.workers = {"w1": free_port(), "w2": free_port()}
+        self.numbers = itertools.count()
+        self.placed = 0
+        self.allowed = 0
+        """Customers stop at this many orders, so that every fault gets its share of them."""
+        self.done = Counter()
+
+    # -- customers and the operator -------------------------------------------------------------------
+
+    async def customer(self):
+        while (number := next(self.numbers)) < ORDERS:
+            await until(lambda number=number: number < self.allowed, "the next fault")
+            # Like a person, the customer orders again after an error, although the first order may exist.
+            while not await asyncio.to_thread(self.shop.order, **order_form(number)):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+            self.placed += 1
+
+    async def operator(self, client):
+        while True:
+            with suppress(FencepostError):  # No leader, or the command has moved on.
+                await self.decide(client)
+            await asyncio.sleep(0.3)
+
+    async def decide(self, client):
+        """Cancel the orders for tomorrow and a few that are under way. Resolve doubts from the provider's records."""
+        for command in await commands(client, resource="payments", states=UNFINISHED):
+            number = int(command.id.removeprefix("charge-"))
+            if command.state == "in-doubt":
+                charge = (await asyncio.to_thread(self.shop.charges, number) or [None])[0]
+                finding, result = ("done", f'{{"body": {{"id": "{charge["id"]}"}}}}') if charge else ("failed", "")
+                await client.ask(ResolveCommand(id=command.id, finding=finding, result=result, note="looked it up"))
+                self.done[f"resolved as {finding}"] += 1
+            elif number % 20 == 0 or (command.state == "committed" and await self.is_for_tomorrow(client, command)):
+                await client.ask(CancelCommand(id=command.id))
+                self.done["cancellations"] += 1
+
+    async def is_for_tomorrow(self, client, command):
+        return (await client.call("command.get", {"id": command.id}))["not_before_ns"]
+
+    # -- faults ---------------------------------------------------------------------------------------
+
+    async def start_worker(self, name):
+        port = self.workers[name]
+        self.processes.start(name, "-m", "fencepost", "worker", "faulty:outbox", "--listen", f"127.0.0.1:{port}")
+        await until(lambda: reachable(port), f"worker {name}")
+
+    async def hold_gil(self):
+        before = await self.cluster.all_ready()
+        (self.shop.folder / "hold-gil").touch()
+        await until((self.shop.folder / "held-gil").exists, "a worker has held the GIL")
+        assert {status["term"] for status in (await self.cluster.statuses()).values()} == {before["term"]}
+
+    async def kill_leader(self):
+        leader = (await self.cluster.leader())["node_id"]
+        self.cluster.kill(leader)
+        await self.cluster.leader(besides=[leader])
+        self.cluster.start(leader)
+
+    async def freeze_leader(self):
+        leader = (await self.cluster.leader())["node_id"]
+        self.cluster.freeze(leader)
+        await self.cluster.ready(besides=[leader], within_s=WITHIN_S)
+        self.cluster.thaw(leader)
+
+    async def kill_worker(self):
+        """It dies after it has committed a receipt, and before it answers."""
+        (self.shop.folder / "die").touch()
+        started = self.processes.by_name
+        [dead] = await until(lambda: [name for name in self.workers if started[name].poll() is not None], "a death")
+        await self.start_worker(dead)
+
+    async def redeploy_workers(self):
+        for name in self.workers:
+            process = self.processes.by_name[name]
+            process.terminate()
+            await asyncio.to_thread(process.wait, WITHIN_S)
+            await self.start_worker(name)
+
+    async def restart_database(self):
+        await asyncio.to_thread(self.database.end, signal.SIGQUIT)
+        await self.database.start(**self.database.options)
+
+    async def faults(self):
+        each_round = [self.kill_leader, self.kill_worker, self.restart_database, self.freeze_leader]
+        plan = [self.hold_gil, *[*each_round, self.redeploy_workers] * ROUNDS]
+        for number, fault in enumerate(plan, 1):
+            start, end = self.allowed, ORDERS * number // len(plan)
+            self.allowed, under_way = (start + end) // 2, start + (end - start) // 4
+            await until(lambda under_way=under_way: self.placed >= under_way, "orders under way")
+            self.allowed = end
+            await fault()
+            self.done[fault.__name__] += 1
+
+    async def drain(self, client):
+        async def idle():
+            if self.database.query("SELECT 1 FROM fencepost_outbox LIMIT 1"):
+                return False
+            # Follow-ups are listed only once they have an index, so an unchanged log is part of the condition.
+            before = (await self.cluster.ready())["last_index"]
+            unfinished = await commands(client, states=UNFINISHED)
+            await asyncio.sleep(0.3)
+            return not unfinished and (await self.cluster.ready())["last_index"] == before
+
+        await eventually_async(idle, within_s=WITHIN_S, what="every command has ended")
+
+
+async def test_orders_are_charged_settled_and_receipted_once(tmp_path, monkeypatch):
+    shop = Shop(copied("shop", tmp_path))
+    (shop.folder / "faulty.py").write_text(WORKER)
+    definitions = (shop.folder / "resources.postgres.toml").read_text()
+    async with AsyncExitStack() as stack:
+        database = stack.enter_context(server(PostgresServer))
+        database.restart(max_connections="100", autovacuum="on")
+        monkeypatch.setenv("DATABASE_URL", database.url)
+        monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
+        processes = stack.enter_context(running(shop.folder))
+        cluster = LocalCluster(tmp_path / "cluster", definitions=definitions)
+        run = Run(shop, processes, cluster, database)
+        await stack.enter_async_context(balancer(shop.worker, run.workers.values()))
+        await stack.enter_async_context(cluster)
+
+        processes.run("manage.py", "migrate")
+        processes.run("-m", "fencepost", "source", "init", "shop", "--config", str(cluster.folder / "n1.toml"))
+        processes.start("provider", "provider.py")
+        processes.start("web", "-m", "gunicorn", "--bind", shop.web, "--threads", "4", APPLICATION)
+        cluster.start()
+        await asyncio.gather(*map(run.start_worker, run.workers))
+        await cluster.all_ready(within_s=WITHIN_S)
+
+        client = await stack.enter_async_context(cluster.client(timeout_s=5))
+        async with asyncio.TaskGroup() as tasks:
+            operator = tasks.create_task(run.operator(client))
+            customers = [tasks.create_task(run.customer()) for _ in range(4)]
+            await run.faults()
+            await asyncio.wait(customers)
+            await run.drain(client)
+            operator.cancel()
+
+        ended = {command.id: command.state for command in await commands(client, resource="payments")}
+        charges = shop.charges()
+        orders = database.query("SELECT id, state, payment, cents FROM shop_order")
+        receipts = Counter(order for (order,) in database.query("SELECT order_id FROM shop_receipt"))
+
+    states = Counter(order["state"] for order in orders)
+    print(f"\n{len(orders)} orders: {dict(states)}; {len(charges)} charges; {receipts.total()} receipts; {run.done}")
+    paid = [order for order in orders if order["state"] == "succeeded"]
+    assert len(orders) >= ORDERS
+    assert {f"charge-{order['id']}": order["state"] for order in orders} == ended
+    # Exactly the paid orders were charged, once each, and know their charge.
+    assert sorted((each["order"], each["id"], each["cents"]) for each in charges) == sorted(
+        (order["id"], order["payment"], order["cents"]) for order in paid
+    )
+    assert receipts == Counter(order["id"] for order in paid)
+    assert set(states) == {"succeeded", "failed", "cancelled", "dead"}
+    assert run.done["resolved as done"]
+    assert len(list(shop.folder.glob("served-by-*"))) > 2
