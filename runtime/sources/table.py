@@ -53,7 +53,11 @@ class Owner(NamedTuple):
         if stored[0] != self.cluster:
             raise WrongCluster(f"the table belongs to cluster {stored[0]!r}", next_step=release)
         if tuple(stored) != self:
-            raise StaleLeader(f"the table is claimed with token {stored[1]}.{stored[2]}", next_step=release)
+            raise StaleLeader(
+                f"the table is claimed with token {stored[1]}.{stored[2]}",
+                next_step="nothing, if another node leads now; if the cluster was created anew with the same id:  "
+                "DELETE FROM fencepost_source",
+            )
 
 
 class Row(NamedTuple):
