@@ -146,7 +146,7 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"{name} {content['key'][:8]}/{int(content['key'][-16:], 16)}{request}"
         case "definitions":
             pairs = [f"{name} -> {each['resource']}.{each['effect']}" for name, each in content["on_end"].items()]
-            return f"on_end: {', '.join(pairs) or 'none'}"
+            return f"definitions of on_end: {', '.join(pairs) or 'none'}"
         case "enqueue":
             return "enqueue: the next follow-up takes this index"
         case "tick":

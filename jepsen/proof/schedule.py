@@ -71,6 +71,7 @@ EXTRAS = {
     "clients.late-retry": 0.2,
     "cluster.upgrade": 0.7,
     **dict.fromkeys(DISASTERS, 0.08),
+    "operator.retry": 0.12,
 }
 """The share of runs that have one fault of these kinds, in addition to the others. It waits for an active leader."""
 HORIZON_S = 20

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
@@ -90,7 +91,7 @@ def test_times_in_tsv_are_for_programs(filled: Cluster) -> None:
 def test_a_cell_is_one_line_and_does_not_speak_to_the_terminal(cluster: Cluster) -> None:
     cluster.add("dead", "op-3", payload={"error": "first\nsecond \x1b[2J"})
     result = run("command", "show", "op-3", "--endpoints", cluster.endpoints)
-    assert r"error      first\nsecond \x1b[2J" in result.stdout
+    assert r"error first\nsecond \x1b[2J" in re.sub(" +", " ", result.stdout)
 
 
 def test_show(filled: Cluster) -> None:

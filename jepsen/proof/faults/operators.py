@@ -128,6 +128,23 @@ def reload(
     _operate(stage, for_ns)
 
 
+@kind("operator.retry", *_BACKLOG, lasting(2000, 5000))
+def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int) -> None:
+    """A busy resource loses answers, and an operator skips the backoffs that follow, and intervenes in other ways."""
+    client, random = stage.other_client(), Random(pick)
+
+    def retry_one() -> None:
+        node = stage.world.leader()
+        pending = node.machine.pending.get(resource.name, {}) if node and client.job is None else {}
+        if waiting := [each for each in pending.values() if each.state is OperationState.RETRY_WAIT]:
+            client.call("command.retry", once=True, id=random.choice(waiting).operation_id)
+
+    _build_backlog(stage, leader, resource, count, pick)
+    resource.lose_answers(count, told=True)
+    _repeat(stage, 20 * MILLISECOND, for_ns, retry_one)
+    _operate(stage, for_ns)
+
+
 @kind("operator.many-claims", number("which", 0, 999))
 def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> bool:
     """A leader executes a command and is cut off before it can record that. While the resource is down, another one is
