@@ -277,6 +277,12 @@ LIMITS = {
         ("raft.effects.resource_session:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
         ("resources.sqlite.tables:REFUSALS_KEPT", "Rejected writes kept in SQLite", "Oldest dropped"),
     ],
+    "Services and workers": [
+        ("resources.service.protocol:CALL_BYTES_MAX", "A call to a worker", "Refused; the command waits"),
+        ("resources.service.protocol:REPLY_BYTES_MAX", "A worker's reply", "The outcome is unknown"),
+        ("resources.service.protocol:CLOCK_SKEW_MAX_S", "Clock skew to a worker", "Refused; the command waits"),
+        ("resources.service.protocol:SECRET_CHARACTERS_MIN", "Shortest secret", "CONFIG_INVALID"),
+    ],
     "Sources": [
         ("runtime.sources.table:BATCH_ROWS", "Rows per batch", ""),
         ("runtime.sources.table:BATCH_BYTES", "Payloads per batch", ""),

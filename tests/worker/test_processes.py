@@ -51,7 +51,7 @@ DEFINITIONS = """
 [resources.shop]
 kind = "service"
 url = "{url}"
-secret_env = "SHOP_SECRET"
+secret_file = "../node-secret"
 guarantee = "naked"
 allow_duplicates = true
 max_attempts = 1
@@ -64,8 +64,9 @@ effects.refund = {{}}
 async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
     (tmp_path / "effects.py").write_text(RELEASE_1)
     worker = WorkerProcess(tmp_path)
-    options = {"definitions": DEFINITIONS.format(url=worker.url), "environment": {"SHOP_SECRET": SECRET}}
-    async with worker, LocalCluster(tmp_path / "cluster", nodes=["n1"], **options) as cluster:
+    (tmp_path / "node-secret").write_text(SECRET)
+    definitions = DEFINITIONS.format(url=worker.url)
+    async with worker, LocalCluster(tmp_path / "cluster", nodes=["n1"], definitions=definitions) as cluster:
         cluster.start()
         await cluster.ready()
 
@@ -95,7 +96,10 @@ async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
             assert (await slow).result == b'{"charged":5}'
             assert await asyncio.to_thread(process.wait, 60) == 0
 
+            # The next release has the effect and another secret, which the node reads without a restart.
             (tmp_path / "effects.py").write_text(RELEASE_2)
+            worker.environment["FENCEPOST_WORKER_SECRET"] = "the-secret-of-release-2"
+            (tmp_path / "node-secret").write_text(f"{SECRET}\nthe-secret-of-release-2\n")
             await worker.start()
             await reached("r", "succeeded")
             assert "lacks" not in status()

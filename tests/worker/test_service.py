@@ -13,8 +13,18 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Mount
+from structlog.testing import capture_logs
 
-from fencepost import DuplicateGeneration, Permanent, ResourceUnavailable, Retryable, StaleLeader, Worker, WrongCluster
+from fencepost import (
+    DuplicateGeneration,
+    OnEnd,
+    Permanent,
+    ResourceUnavailable,
+    Retryable,
+    StaleLeader,
+    Worker,
+    WrongCluster,
+)
 from fencepost.raft.core.errors import Outcome
 from fencepost.raft.ports import AttemptStatus, AttemptWithMetadata, Found
 from fencepost.resources.service import adapter
@@ -216,3 +226,10 @@ async def test_mounted_in_starlette() -> None:
         app = Starlette(routes=[Mount("/fencepost", worker.asgi())])
         async with served(app) as url, leader(f"{url}/fencepost") as resource:
             assert (await execute(resource, 1)).result == b"1"
+
+
+async def test_options_that_only_the_cluster_applies_are_reported() -> None:
+    with capture_logs() as events:
+        async with service(outbox_of(echo, on_end=OnEnd("orders", "settle"))) as resource:
+            await resource.claim(token(1), "n1")
+    assert [each["effects"] for each in events if each["event"] == "options_unused"] == [["credit"]]
