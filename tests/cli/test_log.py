@@ -148,7 +148,7 @@ def test_an_entry_that_is_not_known_to_be_committed_says_so(folder: Path) -> Non
             encode(Election("n1", FencingToken(1, 3), [StageSeconds("elect", 0.25), StageSeconds("fence", 0.5)])),
             "election of n1 1.3, 0.750 s",
         ),
-        (EntryKind.OUTBOX, encode(Definitions(1, [("a", "b", OnEnd("c", "d"))])), "on_end: a.b -> c.d"),
+        (EntryKind.OUTBOX, encode(Definitions(1, [("a", "b", OnEnd("c", "d"))])), "definitions of on_end: a.b -> c.d"),
         (EntryKind.OUTBOX, encode(Enqueue()), "enqueue: the next follow-up"),
         (EntryKind.OUTBOX, b"\x07\x01", "unknown: outbox entry of format 7 and type 1, which this version does not"),
         (EntryKind.CONFIGURATION, b"witnesses n9", "unknown: a configuration in the log that this version cannot"),
