@@ -12,7 +12,7 @@ from .standing import LogState
 
 
 class WriteOrder:
-    """The log as it will be once everything that was admitted is written. Used by one thread."""
+    """The state that the log will have once all queued writes are on disk. Used by one thread."""
 
     __slots__ = ("commit_index", "hard_state", "last_index", "sequence")
 

@@ -1,13 +1,13 @@
 """Reads and writes backups: self-contained snapshot files outside any data directory.
 
-The file is a header and the contents of a snapshot as they are. The header, big-endian, is padded with
-zeros to a multiple of 512 bytes::
+The file is a header followed by the unmodified contents of a snapshot. The header is big-endian and padded with zeros
+to a multiple of 512 bytes::
 
     magic "fencebak" | version u16 | header bytes u32 | length u32, body | zeros | CRC-32C u32 of all before it
 
-The body is a msgpack map (:class:`BackupLabel`). Size and checksum of the contents are known only behind
-the last of them, so the header is written last; until then its place holds zeros, which are invalid.
-The file gets its name when all of it is synced, so what has the name is whole.
+The body is a msgpack map (:class:`BackupLabel`). The size and checksum of the contents are known only at the end, so
+the header is written last. Until then it is all zeros, which readers reject. The file is renamed into place after it is
+synced, so a file with the final name is always complete.
 
 A pipe cannot be rewound, so a backup that is written to one has version 2. Its header comes first, with size and
 checksum 0, and a trailer after the contents has their real values::
@@ -57,7 +57,7 @@ _CHECK = Struct(">I")
 _TRAILER = Struct(">8sQI")
 _TRAILER_MAGIC = b"fenceend"
 _LARGEST = (1 << 64) - 1
-"""The number with the longest encoding."""
+"""The integer with the longest msgpack encoding, used to size the header."""
 
 
 class BackupLabel(NamedTuple):
@@ -71,7 +71,7 @@ class BackupLabel(NamedTuple):
     program: str
     """The version of fencepost that saved it."""
     saved_ns: int
-    """Wall clock where it was saved, nanoseconds since the Unix epoch; for people."""
+    """When the backup was saved, in nanoseconds since the Unix epoch. For display only."""
     snapshot: Snapshot
 
 
@@ -79,7 +79,7 @@ class BackupFile(NamedTuple):
     path: Path
     label: BackupLabel
     contents_at: int
-    """Where the contents begin, bytes."""
+    """The byte offset of the contents in the file."""
     trailer_bytes: int = 0
 
 
@@ -189,7 +189,7 @@ def _label(path: Path, body: bytes) -> BackupLabel:
 
 
 def backup_contents(disk: Disk, file: BackupFile) -> Iterator[bytes]:
-    """The contents in parts; the last one only if size and checksum of all of them are right.
+    """Yield the contents in chunks. The last chunk is withheld until size and checksum are verified.
 
     Raises SnapshotDamaged, StorageError, NotFound.
     """
@@ -214,7 +214,7 @@ def backup_contents(disk: Disk, file: BackupFile) -> Iterator[bytes]:
 
 
 def verified_backup(disk: Disk, file: BackupFile) -> Contents:
-    """Verify the whole file. The volumes of the result read from it, since they need not fit in memory."""
+    """Verify the whole file and return its contents. Volumes are read lazily, since they may not fit in memory."""
     for _ in backup_contents(disk, file):
         pass
 
@@ -250,10 +250,10 @@ def damaged(path: Path, what: str) -> SnapshotDamaged:
 
 
 class BackupDraft:
-    """A snapshot that is being saved, under a name beside ``path``. Used by one thread at a time.
+    """A backup that is being written to a temporary file next to ``path``. Used by one thread at a time.
 
-    Nothing has the name ``path`` before all of it is durable. Every method raises StorageFull or
-    StorageError, :meth:`publish` also SnapshotExists.
+    The file is renamed to ``path`` only after it is durable. Every method raises StorageFull or StorageError;
+    :meth:`publish` also raises SnapshotExists.
     """
 
     def __init__(self, disk: Disk, path: Path, label: BackupLabel, *, overwrite: bool = False) -> None:
@@ -341,7 +341,8 @@ class BackupStream:
         try:
             while data:
                 written = self._stream.write(data)
-                data = data[written:] if isinstance(self._stream, io.RawIOBase) else b""  # It may take only a part.
+                # A raw stream may accept only part of the data.
+                data = data[written:] if isinstance(self._stream, io.RawIOBase) else b""
             self._stream.flush()
         except OSError as error:
             raise StorageError(

@@ -59,7 +59,7 @@ def write_manifest(disk: Disk, directory: Path, instance: bytes, manifest: Manif
 
 
 def last_segment(disk: Disk, directory: Path) -> int:
-    """The highest segment number there is; 0 for none."""
+    """The highest segment number in the directory; 0 if there are no segments."""
     return max(_numbers(disk, directory), default=0)
 
 
@@ -72,7 +72,10 @@ def roll(
     first: int,
     space: DiskSpace,
 ) -> ActiveSegment:
-    """Finish a segment and start the next, from the spare if there is one. The order is file, name, manifest, use."""
+    """Finish the active segment and start the next one, using the spare file if there is one.
+
+    The new segment is synced, renamed into place and added to the manifest before any record is written to it.
+    """
     active.finish()
     directory = active.path.parent
     number = active.header.number + 1
@@ -90,13 +93,13 @@ def _begin(disk: Disk, directory: Path, header: SegmentHeader, spare: Spare) -> 
 
 
 def trim(disk: Disk, directory: Path, instance: bytes, manifest: Manifest, spare: Spare, space: DiskSpace) -> None:
-    """Let the log begin at ``manifest.first``, and delete or recycle what is before it."""
+    """Make ``manifest.first`` the log's first segment, and delete or recycle the earlier ones."""
     space.retry_if_full(lambda: write_manifest(disk, directory, instance, manifest))
     remove_before(disk, directory, manifest.first, spare)
 
 
 def remove_before(disk: Disk, directory: Path, first: int, spare: Spare | None = None) -> None:
-    """Delete the segments that the manifest no longer counts, oldest first, or keep one as the spare."""
+    """Delete the segments numbered below ``first``, oldest first. One may be kept as the spare."""
     numbers = sorted(number for number in _numbers(disk, directory) if number < first)
     with disk_errors("trimming", directory):
         for number in numbers:

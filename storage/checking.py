@@ -23,17 +23,17 @@ class Checked(NamedTuple):
 
     identity: Identity
     boot: int
-    """How often it was opened."""
+    """How many times the directory has been opened."""
     log: Recovered
     snapshot: Snapshot | None
-    """The newest, with its contents verified."""
+    """The newest snapshot, whose contents have been verified."""
 
 
 def check_directory(path: str | os.PathLike[str], disk: Disk | None = None) -> Checked:
     """Read identity, state files, the whole log and the newest snapshot of the data directory ``path``.
 
-    It may be in use; then this is how it was at some moment. Raises StorageCorrupt naming file, offset and
-    index, DirectoryMismatch if it is no data directory, DirectoryUnfinished, StorageFormatUnknown, StorageError.
+    If a node is running on the directory, the result is a recent state. Raises StorageCorrupt (with file, offset and
+    index), DirectoryMismatch if it is not a data directory, DirectoryUnfinished, StorageFormatUnknown or StorageError.
     """
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk
@@ -46,7 +46,7 @@ def check_directory(path: str | os.PathLike[str], disk: Disk | None = None) -> C
         try:
             return Checked(identity, boot, log, _snapshot(disk, root, identity, log))
         except StorageCorrupt:
-            # The node may have published a newer one and deleted this one meanwhile. Damage stays.
+            # A running node may have replaced the snapshot while it was being read. Retry; real corruption persists.
             log = read_log(root, disk)
     return Checked(identity, boot, log, _snapshot(disk, root, identity, log))
 

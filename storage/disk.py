@@ -38,7 +38,7 @@ class File(Protocol):
     def truncate(self, size: int) -> None: ...
 
     def drop_cache(self) -> None:
-        """Forget clean cached pages, so that the next read comes from the medium. A hint."""
+        """Ask the kernel to drop clean cached pages, so that the next read comes from the disk."""
 
     def close(self) -> None: ...
 
@@ -62,7 +62,7 @@ class Disk(Protocol):
     def read(self, path: Path) -> bytes: ...
 
     def read_at(self, path: Path, offset: int, length: int) -> bytes:
-        """Up to ``length`` bytes from ``offset`` on; fewer only where the file ends."""
+        """Read ``length`` bytes at ``offset``, or fewer if the file ends first."""
 
     def size(self, path: Path) -> int:
         """The file's size in bytes."""
@@ -71,7 +71,7 @@ class Disk(Protocol):
         """The space available on the file system of ``path``."""
 
     def open(self, path: Path, *, create: bool) -> File:
-        """Open for writing. With ``create`` the file must not exist, without it it must."""
+        """Open a file for writing. It must not exist if ``create`` is true, and must exist otherwise."""
 
     def rename(self, source: Path, target: Path) -> None:
         """Atomically replace ``target`` by ``source``."""
@@ -79,7 +79,7 @@ class Disk(Protocol):
     def unlink(self, path: Path) -> None: ...
 
     def lock(self, path: Path, note: str) -> Lock:
-        """Lock the file, made if missing, and leave ``note`` in it. BlockingIOError if it is held."""
+        """Lock the file, creating it if needed, and write ``note`` to it. Raises BlockingIOError if already locked."""
 
 
 def write_fully(file: File, offset: int, buffers: Sequence[Buffer]) -> int:
@@ -159,7 +159,7 @@ class RealDisk:
             os.close(descriptor)
 
     def set_owner(self, descriptor: int, path: Path) -> None:
-        """Give what root has just created to the owner of its directory, unless everybody may write there.
+        """When running as root, give a new file to the owner of its directory, unless that is world-writable.
 
         Otherwise one command that root runs on a service's data directory would leave files that the service cannot
         open. The change is made through the descriptor, because that owner could replace the name by a link.
@@ -217,8 +217,8 @@ class RealDisk:
         except FileExistsError:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o640)
         try:
-            # flock and not fcntl's record locks: those vanish when any descriptor of the file is
-            # closed anywhere in the process, and do not keep out a second open of one process.
+            # Use flock, not fcntl record locks. Those are released when the process closes any descriptor of the file,
+            # and they do not stop the same process from locking it twice.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             # The note is informational, so a full disk must not prevent locking.
             with contextlib.suppress(OSError):

@@ -1,12 +1,11 @@
-"""Entries read back from the log's files, beside the writer.
+"""Reads entries back from the segment files while the writer keeps appending.
 
-The index keeps, sparsely, where in which segment entries begin. Each of its marks stands for the entries
-from its own first one up to the next mark's, and says from which write of which record on the first
-version that is met of each of them is the one that counts. So a truncation always gets a mark: what it
-deleted is still in the file, in front of what took its place. Records stand where they were written until
-their segment goes, so a mark is true until then.
+A sparse index maps log indexes to file positions. Each index point covers the entries from its own first index up to
+the next point's. Reading on from a point, the first copy found of each of those entries is the current one. To keep
+this true, every truncation adds a point: the deleted entries are still in the file, before their replacements. Records
+never move, so a point stays valid until its segment is deleted.
 
-Only entries may be asked for that are durable and committed. Nothing deletes those but compaction.
+Callers may request only durable, committed entries, which only compaction can remove.
 """
 
 from __future__ import annotations
@@ -28,24 +27,24 @@ from .records import HEADER_BYTES, SECTOR_BYTES, Record, RecordType, UnknownReco
 from .segments import segment_name
 
 STRIDE_BYTES = 64 << 10
-"""Marks are at least so far apart in a file: a reading looks through so much in vain at the most."""
+"""The usual distance between index points, and so about the most that a read scans before its first entry."""
 
 READ_BYTES = 256 << 10
-"""How much is read of a file at a time."""
+"""The size of one read from a segment file."""
 
 
 class IndexPoint(NamedTuple):
     first: int
-    """The log index of the first entry that it stands for."""
+    """The first log index that this point covers."""
     segment: int
     offset: int
-    """Of the record, bytes."""
+    """The byte offset of the record in the segment."""
     skip: int
-    """Writes of that record that do not count."""
+    """How many writes at the start of the record to skip."""
 
 
 class IndexRange(NamedTuple):
-    """A mark, the last index that it stands for (0: no bound), and the seed of its segment."""
+    """An index point, the last log index that it covers (0: unbounded), and its segment's checksum seed."""
 
     point: IndexPoint
     last: int
@@ -53,7 +52,7 @@ class IndexRange(NamedTuple):
 
 
 class EntryIndex:
-    """Which record entries are in. Changed by whoever writes or recovers the log, read by any thread."""
+    """Maps log indexes to records. Updated by the writer or by recovery; any thread may read it."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -63,14 +62,14 @@ class EntryIndex:
     def __len__(self) -> int:
         return len(self._points)
 
-    # -- what changes it ----------------------------------------------------------------------------
+    # -- updates ------------------------------------------------------------------------------------
 
     def begin_segment(self, number: int, seed: int) -> None:
         with self._lock:
             self._seeds[number] = seed
 
     def written(self, segment: int, offset: int, writes: Sequence[Persist]) -> None:
-        """A record with these writes is durable at ``offset`` of ``segment``."""
+        """Index a record with these writes that is now durable at ``offset`` of ``segment``."""
         with self._lock:
             for skip, (_, _, truncate_from, entries, _, reset, _) in enumerate(writes):
                 if truncate_from or reset is not None or entries:
@@ -79,8 +78,10 @@ class EntryIndex:
                     self.note(IndexPoint(first, segment, offset, skip), truncate_from, reset_to)
 
     def note(self, point: IndexPoint, truncate_from: int, reset_to: int) -> None:
-        """One write: it deletes from an index on, or everything (the log goes on behind ``reset_to``), 0 for
-        neither, and has entries from ``mark.first`` on, 0 for none."""
+        """Index one write.
+
+        ``truncate_from``, ``reset_to`` and ``point.first`` are 0 if the write does not truncate, reset or append.
+        """
         points = self._points
         if reset_to:
             points.clear()
@@ -95,15 +96,15 @@ class EntryIndex:
                 points.append(point)
 
     def drop_before(self, segment: int) -> None:
-        """The segments before this one are going."""
+        """Forget the segments before ``segment``, which are about to be deleted."""
         with self._lock:
             self._points = [point for point in self._points if point.segment >= segment]
             self._seeds = {number: seed for number, seed in self._seeds.items() if number >= segment}
 
-    # -- what others read ---------------------------------------------------------------------------
+    # -- lookups ------------------------------------------------------------------------------------
 
     def find(self, index: int) -> IndexRange | None:
-        """What stands for ``index``; None if that is not kept."""
+        """The range that contains ``index``; None if the entry has been compacted."""
         with self._lock:
             points = self._points
             place = bisect_right(points, index, key=lambda point: point.first)
@@ -119,7 +120,7 @@ class EntryIndex:
 
 
 class EntryReader:
-    """Used by any number of threads: each reading has its own files and buffers."""
+    """Reads entries from disk. Thread-safe, because each read has its own descriptors and buffers."""
 
     def __init__(self, disk: Disk, directory: Path, index: EntryIndex) -> None:
         self._disk = disk
@@ -127,17 +128,17 @@ class EntryReader:
         self._index = index
 
     def read(self, start: int, end: int, bytes_max: int) -> list[Entry]:
-        """Entries from ``start`` on whose payloads together fit ``bytes_max``, none behind ``end``; at least one.
+        """Read entries from ``start`` to at most ``end``, up to ``bytes_max`` of payload but at least one entry.
 
-        All of them are durable and committed. Raises NotFound if ``start`` is compacted or about to be,
-        StorageCorrupt where the files do not hold what they held, StorageError.
+        The entries must be durable and committed. Raises NotFound if ``start`` is compacted or about to be,
+        StorageCorrupt if the files no longer hold what was written, or StorageError.
         """
         found: list[Entry] = []
         size = 0
         pages = _Pages(self._disk, self._directory)
         while start <= end:
             span = self._index.find(start)
-            if span is None:  # Before the reading, or during it: then what was found is compacted, too.
+            if span is None:  # Compacted, possibly during this read.
                 raise NotFound(f"entry {start} is compacted")
             last = min(end, span.last or end)
             try:
@@ -158,7 +159,7 @@ class EntryReader:
         return found
 
     def _entries(self, pages: _Pages, span: IndexRange, start: int, last: int) -> Iterator[Entry]:
-        """The entries ``start`` to ``last``, all of which are in this stretch."""
+        """Yield the entries ``start`` to ``last``, which must all be within ``span``."""
         point = span.point
         path = pages.path(point.segment)
         offset, skip = point.offset, point.skip
@@ -188,7 +189,7 @@ def _rows(path: Path, record: Record, skip: int, index: int) -> Iterator[tuple[i
 
 
 class _Pages:
-    """What one reading has of the files."""
+    """The read buffer of one :meth:`EntryReader.read` call."""
 
     def __init__(self, disk: Disk, directory: Path) -> None:
         self._disk = disk
@@ -215,7 +216,7 @@ class _Pages:
         return record
 
     def _fetch(self, segment: int, offset: int, length: int) -> None:
-        """Have so much from ``offset`` on, or as much as there is."""
+        """Buffer ``length`` bytes from ``offset``, or up to the end of the file."""
         held = segment == self._segment and self._base <= offset
         if not held or offset + length > self._base + len(self._data):
             self._data = self._disk.read_at(self.path(segment), offset, max(length, READ_BYTES))

@@ -23,7 +23,7 @@ def is_full(error: OSError) -> bool:
 
 
 def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
-    """The :class:`StorageError` for an operation that the system refused. Outcome: unknown."""
+    """Convert an OSError to a :class:`StorageError`, whose outcome is unknown."""
     tried = (f"{doing} {path}: {error.strerror or error}",)
     if is_full(error):
         return StorageFull(
@@ -55,7 +55,7 @@ LOST_NODE = (
 
 
 def corrupt(path: Path, offset: int, index: int, what: str) -> StorageCorrupt:
-    """Damage in the log. ``offset`` in bytes; ``index`` is the one that would have come next."""
+    """The error for corruption in the log, at byte ``offset``. ``index`` is the next log index expected there."""
     return StorageCorrupt(
         f"{path} is damaged at offset {offset}, log index {index}: {what}",
         next_step=LOST_NODE,
@@ -63,7 +63,7 @@ def corrupt(path: Path, offset: int, index: int, what: str) -> StorageCorrupt:
 
 
 def corrupt_file(path: Path, what: str) -> StorageCorrupt:
-    """Damage of a file that holds no log entries."""
+    """The error for corruption in a file that holds no log entries."""
     return StorageCorrupt(
         f"{path} is damaged at offset 0: {what}",
         next_step=LOST_NODE,

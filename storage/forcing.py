@@ -44,7 +44,7 @@ class RecoveryPlan(NamedTuple):
     identity: Identity
     """The current identity."""
     incarnation: int
-    """The new one."""
+    """The incarnation after the recovery."""
     hard_state: HardState
     commit_index: int
     """The last index that this node knew to be committed."""
@@ -52,13 +52,13 @@ class RecoveryPlan(NamedTuple):
     last_term: int
     last_time_ns: int
     configuration: Configuration
-    """The one in force until now."""
+    """The configuration before the recovery."""
     resumed: bool
     """An earlier run was interrupted; this one completes it."""
 
 
 class Recovering(NamedTuple):
-    """What ``recovering`` holds."""
+    """The plan that is stored in the ``recovering`` file."""
 
     incarnation: int
     entry: Entry
@@ -126,7 +126,7 @@ def _superseded(log: Recovered, snapshot: Snapshot) -> bool:
 
 
 def _configuration(identity: Identity, log: Recovered, snapshot: Snapshot | None, superseded: bool) -> Configuration:
-    """The newest in the log is in force, whether it is committed or not (thesis section 4.1)."""
+    """The node's current configuration: the newest in its log, committed or not (thesis section 4.1)."""
     if not superseded:
         for entry in reversed(log.entries):
             if entry.kind == EntryKind.CONFIGURATION:
@@ -159,7 +159,7 @@ def force_recovery(
         disk=disk,
         entropy=entropy,
         recovering=True,
-        reserve_bytes=0,  # The node makes one at its next start.
+        reserve_bytes=0,  # The node creates the reserve file at its next start.
     )
     try:
         plan = preview_recovery(root, disk, incarnation=incarnation)
@@ -190,7 +190,7 @@ def _begin(directory: DataDirectory, plan: RecoveryPlan, configuration: Configur
 
 
 def _append(directory: DataDirectory, entry: Entry) -> None:
-    """The entry at the end of the log, unless it is there already."""
+    """Append the entry to the log, unless an interrupted run already did."""
     newest = FileSnapshotStore.open(directory).newest()
     store, recovered = FileLogStore.open(directory)
     failures: list[StorageError] = []

@@ -72,7 +72,7 @@ def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
 
 
 def decode_identity(path: Path, data: bytes | None) -> Identity:
-    """The identity in the content of its file; None for no file.
+    """Decode the contents of an identity file. ``data`` is None if the file is missing.
 
     Raises StorageCorrupt, StorageFormatUnknown, LevelUnsupported; DirectoryMismatch if there is no file.
     """

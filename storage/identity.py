@@ -1,19 +1,18 @@
-"""Who a data directory belongs to, how often it was opened, and the lock that keeps others out.
+"""Opens and locks a data directory, and checks that it belongs to this node.
 
 ::
 
     DIR/lock         locked by the operating system while the directory is open
     DIR/identity     cluster id, incarnation, node id, instance id, voters, feature level
     DIR/boot         how often the directory was opened
-    DIR/instances    the instance ids under which peers have been met
+    DIR/instances    the instance id of each known peer
     DIR/log/         the log
-    DIR/reserve      room that is given up when the disk is full
-    DIR/snapshots/   what took the place of entries that the log gave up
+    DIR/reserve      a file that is deleted to free space on a full disk
+    DIR/snapshots/   snapshots and their volumes
 
-The **instance id** is random and made with the directory: a node that comes back with a wiped disk
-has another one, and its peers remember. ``identity`` gets its name last, so a kill in the
-middle of formatting leaves a directory that is formatted again, and an ``identity`` that is there
-proves that everything else was.
+The **instance id** is chosen at random when the directory is formatted. Peers remember it, so they notice if a node
+returns with a wiped disk. The ``identity`` file is renamed into place last: if it exists, formatting completed, and a
+directory whose formatting was interrupted is formatted again.
 """
 
 from __future__ import annotations
@@ -85,9 +84,9 @@ class DataDirectory:
         self.voters = identity.voters
         self.level = identity.level
         self.boot = boot
-        """1 at the first open; raised durably by every one since."""
+        """How many times the directory has been opened, including this time."""
         self.created = created
-        """This open formatted the directory."""
+        """Whether the directory was formatted when it was opened this time."""
         self.disk = disk
         self.entropy = entropy
         self.reserve = reserve
@@ -153,7 +152,7 @@ class DataDirectory:
             raise
 
     def known_instances(self) -> dict[str, str]:
-        """Instance id by node id, of every peer that was ever met. A copy."""
+        """A copy of the instance ids of all peers seen so far, by node id."""
         return dict(self._instances)
 
     def remember_instance(self, node_id: str, instance_id: str) -> None:
@@ -176,13 +175,13 @@ class DataDirectory:
         self._instances = instances
 
     def record_level(self, level: int) -> None:
-        """Durably keep out versions that do not support this feature level. Raises StorageFull or StorageError."""
+        """Record the feature level, so that older versions refuse the directory. Raises StorageError."""
         identity = Identity(self.cluster_id, self.incarnation, self.node_id, self.instance_id, self.voters, level)
         self.reserve.retry_if_full(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
         self.level = level
 
     def close(self) -> None:
-        """Release the lock. The log store has to be closed before. May be called again."""
+        """Release the lock. Close the log store first. Safe to call twice."""
         self._lock.release()
 
 
@@ -198,15 +197,15 @@ def read_identity(disk: Disk, root: Path) -> Identity:
 
 
 def make_root(disk: Disk, root: Path) -> None:
-    """Make the directory and what is missing above it, each name durable before the next."""
+    """Create the directory and any missing parents, syncing each before the next."""
     missing: list[Path] = []
     place = root
     with disk_errors("making", root):
         while not is_directory(disk, place):
             missing.append(place)
             place = place.parent
-        # A process may have been killed between making `place` and syncing its name. If the parent
-        # is unreadable or read-only, an administrator made it, and not just now.
+        # An earlier process may have been killed after creating `place` but before syncing its parent, so sync it now.
+        # If the parent is unreadable or read-only, this node cannot have created `place`, and the error is ignored.
         try:
             disk.sync_directory(place.parent)
         except OSError as error:
@@ -244,7 +243,7 @@ def _refuse_other(root: Path, identity: Identity, cluster_id: str, node_id: str)
 
 
 def take_lock(disk: Disk, root: Path) -> Lock:
-    """Raises DirectoryLocked, naming who holds it, or StorageError."""
+    """Lock the directory. Raises DirectoryLocked, naming the process that holds it, or StorageError."""
     path = root / LOCK
     try:
         return disk.lock(path, f"process {os.getpid()}\n")
@@ -269,7 +268,7 @@ def _holder(disk: Disk, path: Path) -> str:
 
 
 def _find_identity(disk: Disk, root: Path) -> Identity | None:
-    """The identity, or None where there is none yet and formatting may begin."""
+    """The directory's identity, or None if it is unused and may be formatted."""
     data = read_optional(disk, root / IDENTITY)
     if data is None:
         refuse_orphaned(disk, root)
@@ -287,7 +286,7 @@ def _read_instances(disk: Disk, root: Path) -> dict[str, str]:
 
 
 def _free_bytes(disk: Disk, root: Path) -> int:
-    """0 if unknown."""
+    """The free space on the file system; 0 if it cannot be measured."""
     try:
         return disk.free_bytes(root)
     except OSError:

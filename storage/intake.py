@@ -17,7 +17,7 @@ class SnapshotReceiver:
     def __init__(self, draft: Draft, volumes: VolumeFiles) -> None:
         self.draft = draft
         self.offset = 0
-        """Where the stream must continue. May be beyond the last byte given."""
+        """The offset of the next byte needed. It jumps ahead over volumes that are already stored."""
         self._volumes = volumes
         self._intact = True
         self._in_catalog = True

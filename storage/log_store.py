@@ -1,8 +1,8 @@
-"""The ``LogStore`` port on files: one thread, one record and one sync for everything queued.
+"""The file-based ``LogStore``. One writer thread commits all queued writes with one record and one sync.
 
-Entries, terms, votes and truncations go through one ordered stream. A truncation is a record like
-any other; bytes that were acknowledged are never rewritten, so a crash between a truncation and the
-entries that replace the deleted ones leaves the old log or the new one (S17).
+Entries, terms, votes and truncations form one ordered stream. A truncation is appended like any other write, and
+acknowledged bytes are never overwritten. A crash while entries are being replaced therefore leaves either the old log
+or the new one.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ _log = get_logger("fencepost.storage")
 _encode = msgspec.msgpack.Encoder().encode
 
 DRAIN_BYTES = 4 << 20
-"""One record takes from the queue until its body is this long. Bounds how long one sync can take,
-and so how long the first write in it waits for the last."""
+"""The writer stops adding queued writes to a record once its body is this large. This bounds the duration of one
+sync, and so the latency of the first write in the record."""
 
 
 class StoreStatus(NamedTuple):
@@ -60,33 +60,33 @@ class StoreStatus(NamedTuple):
     written_bytes: int
     failure: StorageError | None
     first_segment: int = 1
-    """Number of the segment that the log begins with."""
+    """Number of the log's first segment."""
     free_bytes: int = 0
-    """On the file system of the log, when it was looked at last: once a mebibyte, and when the log is sealed."""
+    """Free space on the log's file system, measured after each MiB written and when the log is sealed."""
     low: bool = False
-    """That is less than ``low_bytes``."""
+    """Whether free space is below ``low_bytes``."""
     reserve_held: bool = False
-    """There is a file to give up when the disk is full."""
+    """Whether the reserve file exists, which can be deleted if the disk fills up."""
 
 
 SEAL_AFTER_S = 1.0
-"""Quiet for this long, the log is sealed: damage to what was written last is then no longer taken for
-a torn write. Nothing waits for it."""
+"""After this long without writes, a seal record is appended. Corruption of the last write can then be told apart
+from a torn write (see ``records``). Acknowledgements do not wait for the seal."""
 
 
 PIECES_MAX = 512
-"""More writes than this are joined before they are written: a system takes about a thousand at once."""
+"""More buffers than this are joined into one, because ``pwritev`` accepts only about a thousand."""
 
 
 class FileLogStore:
     """:class:`~fencepost.raft.ports.LogStore` in a data directory.
 
-    ``append`` may be called from one thread at a time. It costs microseconds and never blocks; the
-    store's own thread encodes, writes and syncs. That thread cannot be cancelled (S42): whoever
-    stops waiting for a write has learnt nothing about it.
+    ``append`` may be called from one thread at a time, and never blocks: the store's own thread encodes, writes and
+    syncs. A queued write cannot be cancelled, so a caller that stops waiting must assume that it may still become
+    durable.
 
-    A store that is begun with :meth:`start_stepped` has no thread: it does the same turns where and
-    when :meth:`step` and :meth:`seal` are called, so that a run can be repeated exactly.
+    For deterministic simulation, :meth:`start_stepped` starts the store without a thread. The same work is then done
+    inside calls to :meth:`step` and :meth:`seal`.
     """
 
     def __init__(
@@ -107,13 +107,13 @@ class FileLogStore:
         self._sealed = True
         self._syncs = 0
         self._written_bytes = 0
-        # What the log is on disk; touched by the writer only.
+        # The state of the log on disk. Used only by the writer.
         self._tracker = tracker
         self._index = index
         self._collected: list[Persist] = []
-        """What the record under way holds."""
+        """The writes in the record that is being written."""
         self._entry_reader = reader
-        # What the log will be once the queue is empty; touched by append only.
+        # The state that the log will have once the queue is drained. Used only by append().
         self._write_order = WriteOrder(tracker.state)
 
     @classmethod
@@ -128,12 +128,11 @@ class FileLogStore:
     ) -> tuple[FileLogStore, Recovered]:
         """Recover the log of an open data directory and make it ready for appending.
 
-        A torn tail is cut and the cut synced. ``segment_bytes`` is the size at which a segment ends,
-        ``seal_after_s`` how long nothing is written until the log is sealed, ``window`` how much of it is
-        kept in what is returned: the rest is read back by :meth:`read`. With less than ``low_bytes`` free on
-        its disk, the log warns.
-        Raises StorageCorrupt, StorageFormatUnknown, StorageFull or StorageError; then nothing was
-        changed that the next attempt would miss.
+        A torn last record is truncated durably. ``segment_bytes`` is the maximum segment size, and ``seal_after_s`` the
+        idle time before the log is sealed. ``window`` limits the entries that are returned; older ones are available
+        through :meth:`read`. A warning is logged when free space falls below ``low_bytes``.
+
+        Raises StorageCorrupt, StorageFormatUnknown, StorageFull or StorageError. It is safe to retry after any of them.
         """
         disk, log_path = directory.disk, directory.log_path
         _sync_before_recovery(disk, log_path)
@@ -167,12 +166,12 @@ class FileLogStore:
     def start(self, on_durable: Callable[[int], None], on_failure: Callable[[StorageError], None]) -> None:
         """Begin writing. Both callbacks are called on the store's thread and must not block."""
         self._begin(on_durable, on_failure)
-        # A daemon: an interpreter that ends without close() must end, and may, as after a kill.
+        # A daemon thread lets the interpreter exit without close(). For the log, that is the same as a kill.
         self._thread = Thread(target=self._run, name="fencepost-log", daemon=True)
         self._thread.start()
 
     def start_stepped(self, on_durable: Callable[[int], None], on_failure: Callable[[StorageError], None]) -> None:
-        """Begin without a thread, in place of :meth:`start`: whoever calls :meth:`step` does the writing.
+        """Like :meth:`start`, but without a thread: the caller must call :meth:`step` to write.
 
         Both callbacks are called from within ``step``, ``seal`` and ``close``.
         """
@@ -180,11 +179,10 @@ class FileLogStore:
         self._stepped = True
 
     def step(self) -> bool:
-        """One turn of the writer in the caller's thread; whether there was anything to do.
+        """Run one iteration of the writer on the caller's thread. Returns whether there was work to do.
 
-        Everything that is queued becomes one record, is synced and told to ``on_durable``; then what
-        later writes would have to wait for is done. Does not raise: a failure goes to ``on_failure``
-        and is final, as in the thread. Only after :meth:`start_stepped`.
+        The queued writes become one record, which is synced and reported to ``on_durable``. Housekeeping follows.
+        Failures are permanent and go to ``on_failure`` instead of being raised. Requires :meth:`start_stepped`.
         """
         self._must_be_stepped()
         if self._failure is not None:
@@ -197,10 +195,10 @@ class FileLogStore:
         return True
 
     def seal(self) -> bool:
-        """What the thread does after a quiet second (``SEAL_AFTER_S``); whether there was anything to do.
+        """Seal the log, as the thread does after ``SEAL_AFTER_S`` without writes. Returns whether it tried to.
 
-        Nothing may be queued: a seal says where the log stands, and it has not come to rest. Only
-        after :meth:`start_stepped`; does not raise.
+        Does nothing while writes are queued, because the log is not idle. Failures go to ``on_failure``. Requires
+        :meth:`start_stepped`.
         """
         self._must_be_stepped()
         if self._failure is not None or self._sealed or self._ended or not self._queue.empty():
@@ -209,9 +207,9 @@ class FileLogStore:
         return True
 
     def append(self, write: Persist) -> None:
-        """Queue a write, which belongs to the store from now on.
+        """Queue a write. The caller must not modify it afterwards.
 
-        Raises AssertionError if it does not fit the log: a bug of the caller.
+        Raises AssertionError if the write does not follow the previous one, which is a bug in the caller.
         """
         if self._closed:
             raise AssertionError("append after close")
@@ -220,11 +218,11 @@ class FileLogStore:
             self._queue.put(write)
 
     def read(self, start: int, end: int, bytes_max: int) -> list[Entry]:
-        """``LogStore.read``. On any thread, beside the writer."""
+        """See ``LogStore.read``. Any thread may call it, concurrently with the writer."""
         return self._entry_reader.read(start, end, bytes_max)
 
     def erase_through(self, index: int) -> Erasure:
-        """``ErasableLog.erase_through``. On any thread. The writer acts on it after each later write."""
+        """See ``ErasableLog.erase_through``. Any thread may call it; the writer erases after its next writes."""
         self._tail.erase_through = index
         known_for, erasure = self._tail.erasure
         return erasure if known_for == index else Erasure(done=False)
@@ -232,7 +230,7 @@ class FileLogStore:
     def close(self) -> None:
         """Finish what was queued, seal the log, end the thread. Blocks until that is done.
 
-        May be called again. Does not raise: a failure has gone to ``on_failure``.
+        Safe to call twice. Failures go to ``on_failure`` instead of being raised.
         """
         if self._closed:
             return
@@ -271,20 +269,20 @@ class FileLogStore:
         if not self._stepped or self._closed:
             raise AssertionError("only a store that was started without a thread, and not closed, is driven by steps")
 
-    # -- the writer: the store's thread, or whoever steps -------------------------------------------
+    # -- the writer: the store's thread, or the caller of step() ------------------------------------
 
     def _run(self) -> None:
         self._guard(self._write_until_closed)
 
     def _guard(self, act: Callable[[], None]) -> None:
-        """Do a part of the writer's work; its first failure is latched and told, whoever drives it."""
+        """Run ``act``. If it fails, mark the store as failed and call ``on_failure``."""
         try:
             act()
         except StorageError as error:
             self._fail(error)
         except Exception as error:
-            # Whatever ends the writer ends the node: one that dies unseen looks like a slow disk for
-            # ever (S41).
+            # Any error in the writer must stop the node. A writer that died silently would look like a slow disk
+            # forever.
             failure = StorageError(f"the log's writer failed: {error!r}", next_step="report this as a bug")
             failure.__cause__ = error
             self._fail(failure)
@@ -301,11 +299,11 @@ class FileLogStore:
             try:
                 self._seal()
             except StorageFull:
-                # Everything acknowledged is durable; without its seal the log reads as after a kill.
+                # No data is lost: all acknowledged writes are durable, and recovery accepts an unsealed log.
                 _log.warning("log_not_sealed", file=os.fspath(self._tail.segment.path))
 
     def _turn(self, write: Persist | None) -> None:
-        """Make this write and what is queued behind it durable, as one record. None ends the writer."""
+        """Make this write and the ones queued after it durable as one record. None stops the writer."""
         if write is None:
             self._ended = True
             return
@@ -322,7 +320,7 @@ class FileLogStore:
             tail.housekeep()
 
     def _collect(self, write: Persist) -> tuple[list[bytes], int, bool]:
-        """Everything that is queued, as the body of one record; its last sequence; whether to end."""
+        """Drain the queue. Returns the record's body, its last sequence number, and whether close was requested."""
         pack, take = _encode, self._queue.get_nowait
         packed = pack(write)
         self._tracker.take(write)
@@ -354,7 +352,7 @@ class FileLogStore:
         body = self._packer.pack((*tracker.hard_state, tracker.last_index, tracker.commit_index))
         self._tail.append(RecordType.SEAL, body)
         self._sealed = True
-        # It comes to rest: others may be filling the disk meanwhile, and nobody would look.
+        # Free space is otherwise measured only while writing, so take a last reading as the log goes idle.
         self._tail.space.measure()
 
     def _fail(self, error: StorageError) -> None:
@@ -363,7 +361,7 @@ class FileLogStore:
         try:
             self._on_failure(error)
         except Exception:
-            # The listener is gone (its loop was closed before the store): there is nobody to tell.
+            # The node's event loop was closed before the store, so the failure can only be logged.
             _log.exception("log_failure_unheard")
 
     # -- opening ------------------------------------------------------------------------------------
@@ -381,8 +379,8 @@ class FileLogStore:
                 next_index=self._tracker.last_index + 1,
             )
         if tail.segment.header.state is None:
-            # A version that knows no snapshots must not meet writes about them: it would call them
-            # damage. A new segment it refuses by its version (S55).
+            # Start a version 2 segment, so that older releases report an unknown format. They would mistake
+            # snapshot-related writes in a version 1 segment for corruption.
             tail.roll()
         if loaded.raised:
             raised = Persist(0, loaded.recovered.hard_state, 0, [], 0)
@@ -395,12 +393,12 @@ class FileLogStore:
 
 
 def _sync_before_recovery(disk: Disk, log_path: Path) -> None:
-    """Make what is about to be read durable, or find out that it cannot be.
+    """Sync the last segment and the directory, so that recovery reads only durable data.
 
-    A process that was killed leaves bytes and names that only the cache has; acting on them is
-    acknowledging before the sync (S13, S14). And after a *failed* sync the cache may hold what the
-    disk does not and call it clean, so the last segment is read from the disk again (S12). Earlier
-    segments were synced without an error before the next one was begun.
+    A killed process leaves data and file names that exist only in the page cache. If the node acted on them, it could
+    acknowledge entries that a power loss then removes. After a *failed* sync, the cache may also mark pages as clean
+    that never reached the disk, so the cache is dropped too. Earlier segments need neither step: each was synced
+    successfully before the next one was started.
     """
     number = last_segment(disk, log_path)
     clear_temporaries(disk, log_path)

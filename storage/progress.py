@@ -27,7 +27,7 @@ class Progress:
         self._read += 1
 
     def at(self, part: float, index: int) -> None:
-        """``part`` of the segment, from 0 to 1, is done, and the log is read up to ``index``."""
+        """Report that the fraction ``part`` of the current segment has been read, up to log index ``index``."""
         now = time.monotonic()
         if now - self._logged_at >= PROGRESS_EVERY_S:
             self._logged_at = now

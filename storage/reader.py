@@ -38,10 +38,10 @@ def _retrying(read: Callable[[], _T]) -> _T:
 
 
 def read_log(path: str | os.PathLike[str], disk: Disk | None = None) -> Recovered:
-    """The log in the data directory ``path``. ``torn_bytes`` were found and left where they are.
+    """Read the log of the data directory ``path``. A torn tail is reported in ``torn_bytes``, not removed.
 
-    Raises StorageCorrupt naming file, offset and index; StorageFormatUnknown; DirectoryMismatch if
-    it is no data directory.
+    Raises StorageCorrupt (with file, offset and index), StorageFormatUnknown, or DirectoryMismatch if ``path`` is not a
+    data directory.
     """
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk

@@ -1,29 +1,25 @@
-"""How one record is framed, and how damage is told from a torn tail.
+"""The format of a log record, and how corruption is distinguished from a torn write.
 
 A record is a 24-byte header, a body, and zeros up to the next multiple of 512 bytes. Numbers are
 big-endian::
 
     magic "fpR1" | version u8 | type u8 | flags u16 | group u32 | length u32 | body crc u32 | header crc u32
 
-``length`` is the body's; the body's checksum covers the zeros too. Because records begin and end with
-a sector, a write that is not synced yet shares no sector with anything that is: however it is torn,
-and if its sectors come back as zeros, the records before it are whole (S09).
+``length`` is the length of the body. The body's checksum also covers the padding. Records are sector-aligned, so an
+unsynced write never shares a sector with synced data. However that write is torn, earlier records stay intact.
 
-The **header checksum** covers the segment's random salt, the record's offset in the file and the rest
-of the header, the body's checksum among it. So bytes that look like a header count only in the one
-place of the one file they were written for: a payload cannot pass for a record, not even a payload
-that is a copy of a log (a chance of one in 2**32 a candidate remains). All-zero is never a record.
+The **header checksum** covers the segment's random salt, the record's offset in the file and the rest of the header,
+including the body's checksum. A header is therefore valid only at the offset and in the file it was written for. A
+payload cannot be mistaken for a record, even if it contains a copy of a log (except with probability 2**-32 per
+candidate). A run of zeros is never a valid record.
 
-**One record is one sync.** The log store puts everything it makes durable together into one record
-and begins the next only after the sync. So a header that is whole at some offset proves that
-everything before it *had been synced*: damage before it is damage, and never a torn write, even if
-the body behind that header is itself gone. Without such a header the damage can only be in the last
-record, and counts as a torn write of it (S09, S10).
+**Each sync writes exactly one record**, and the next record is started only after that sync. An intact header therefore
+proves that everything before it had been synced, even if its own body is lost. An invalid record that is followed by an
+intact header is corruption. An invalid record with no intact header after it is treated as a torn write.
 
-The limit of that rule: damage to the very last record of a log cannot be told from a torn write of
-it. Recovery narrows it in two ways: a recorded commit index that the log no longer reaches is
-damage, and every open, every clean close and every quiet second seals the log with a small record of
-its own, after which the last record holds no entries.
+This rule cannot distinguish corruption of the very last record from a torn write. Two measures narrow that gap.
+Recovery reports corruption if the log ends before a recorded commit index. And the store appends a small *seal* record
+on open, on a clean close and after an idle second, so that the last record usually holds no entries.
 """
 
 from __future__ import annotations
@@ -37,7 +33,7 @@ import google_crc32c
 MAGIC = b"fpR1"
 VERSION = 1
 GROUP = 0
-"""Many Raft groups may share a log one day; there is one now."""
+"""The header has a field for the Raft group, so that groups could share a log. Only group 0 is used."""
 
 MAX_BODY_BYTES = 1 << 30
 """A longer body is refused when it is written. Reading is bounded by the file's size anyway."""
@@ -56,7 +52,7 @@ class RecordType(IntEnum):
     WRITES = 1
     """What one sync makes durable: a list of writes (``Persist``), in order."""
     SEAL = 2
-    """Where the log stood at an open or a clean close."""
+    """The log's term, vote, last index and commit index. Written on open, on close and when idle."""
 
 
 class Header(NamedTuple):
@@ -69,7 +65,7 @@ class Header(NamedTuple):
 
 
 class Record(NamedTuple):
-    """A record as it was read. ``offset`` and ``end``, the padding included, are bytes in the file."""
+    """A decoded record. ``offset`` and ``end`` are file positions; ``end`` includes the padding."""
 
     offset: int
     type: int
@@ -82,14 +78,14 @@ class UnknownRecord(Exception):
 
 
 def salt_seed(salt: bytes) -> int:
-    """The state from which every header checksum of a segment starts."""
+    """The initial CRC value for the header checksums of a segment with this salt."""
     return int(google_crc32c.value(salt))
 
 
 def encode_record(seed: int, offset: int, kind: int, *body: bytes) -> list[bytes]:
     """Header, body and padding of a record at ``offset`` of the segment with this seed.
 
-    The body is in any number of pieces, which are neither copied nor joined.
+    The body may consist of several buffers, which are not copied or joined.
     """
     length = sum(map(len, body))
     if length > MAX_BODY_BYTES:
@@ -104,8 +100,7 @@ def encode_record(seed: int, offset: int, kind: int, *body: bytes) -> list[bytes
 
 
 def header_at(data: bytes, seed: int, offset: int, base: int = 0) -> Header | None:
-    """The header at ``offset`` if it is intact and was written for this place. ``data`` is the file from
-    ``base`` on."""
+    """The header at file position ``offset``, or None if it is invalid. ``data`` starts at position ``base``."""
     head = data[offset - base : offset - base + HEADER_BYTES]
     if len(head) < HEADER_BYTES or not head.startswith(MAGIC):
         return None
@@ -116,9 +111,9 @@ def header_at(data: bytes, seed: int, offset: int, base: int = 0) -> Header | No
 
 
 def record_at(data: bytes, seed: int, offset: int, base: int = 0) -> Record | None:
-    """The record at ``offset``, or None if there is no intact one. ``data`` is the file from ``base`` on.
+    """The record at file position ``offset``, or None if it is invalid. ``data`` starts at position ``base``.
 
-    Raises :class:`UnknownRecord` for an intact record of a newer version: that is not damage.
+    Raises :class:`UnknownRecord` for an intact record in a newer format, which must not be treated as corruption.
     """
     header = header_at(data, seed, offset, base)
     if header is None:
@@ -137,11 +132,10 @@ def record_at(data: bytes, seed: int, offset: int, base: int = 0) -> Record | No
 
 
 def header_after(data: bytes, seed: int, offset: int) -> int | None:
-    """Where the first intact header begins that is at or behind ``offset``.
+    """The position of the first intact header at or after ``offset``; None if there is none.
 
-    Only multiples of a sector are looked at. No other place can hold one: a checksum covers the
-    offset it was made for, and that was a multiple. So the search is bounded, whatever the payloads
-    imitate, and does not trust the length in a header that may be damaged.
+    Records are sector-aligned, so only sector boundaries are checked. This bounds the search whatever the payloads
+    contain, and does not rely on the length field of a possibly corrupt header.
     """
     for position in range(offset + -offset % SECTOR_BYTES, len(data), SECTOR_BYTES):
         if data.startswith(MAGIC, position) and header_at(data, seed, position) is not None:
@@ -150,12 +144,12 @@ def header_after(data: bytes, seed: int, offset: int) -> int | None:
 
 
 def is_zero_from(data: bytes, offset: int) -> bool:
-    """Whether only zeros are left: space written in advance, or size without content (S09)."""
+    """Whether the rest of the file is zeros: preallocated space, or an extension whose data a crash lost."""
     return data.count(0, offset) == len(data) - offset
 
 
 def torn_bytes(data: bytes, seed: int, offset: int) -> int:
-    """How much of a record there is at ``offset``. What follows may be older: the file had been used before."""
+    """The size of the partial record at ``offset``. Bytes after it may be leftovers in a recycled file."""
     if not any(data[offset : offset + SECTOR_BYTES]):
         return 0
     header = header_at(data, seed, offset)

@@ -1,8 +1,17 @@
-"""Recovers entries, term and vote from a log's files. Read-only.
+"""Rebuilds the entries, term and vote from a log's files after a restart. This module only reads.
 
-Records are replayed in order; within a write: truncation, reset, hard state, entries. Every possible consistency check
-is made, because the node will vote on and acknowledge the result. A trimmed log starts from the state in its first
-segment's header.
+The node will vote and acknowledge on the basis of the result, so recovery must return every write that was ever synced,
+or refuse to start. If it silently dropped one, the node could vote twice in a term, or help elect a leader that lacks a
+committed entry. The only data that may be discarded is a torn last record: its sync never completed, so it was never
+acknowledged. ``records`` explains how a torn write is distinguished from corruption.
+
+The manifest says which segments must exist, which exposes a file missing at either end. Each segment's header records
+where the previous segment ended and the log's state at that point, which exposes a segment that lost its tail. If the
+log has been trimmed, replay starts from the state in the first remaining header.
+
+Records are replayed in order. Within one write the order is truncation, reset, hard state, entries. A record with a
+valid checksum is still rejected if it breaks a rule of Raft, for example by lowering the term, changing a vote or
+truncating committed entries. ``FileLogStore.open`` syncs the files beforehand and removes a torn tail afterwards.
 """
 
 from __future__ import annotations
@@ -37,21 +46,21 @@ ALL = Window()
 
 
 class Recovered(NamedTuple):
-    """What a data directory held."""
+    """The result of recovering a log."""
 
     hard_state: HardState
     """Term 0 and no vote only in a log that has never held anything."""
     entries: list[Entry]
-    """Contiguous from ``previous_index`` + 1, or behind ``older``; terms non-decreasing."""
+    """Consecutive entries that follow ``older`` if it is set, and ``previous_index`` otherwise."""
     commit_index: int
     """The highest commit index recorded: a lower bound of what is committed, never above the last index."""
     torn_bytes: int
-    """Bytes of a half-written last record that were, or would be, cut away; 0 for none."""
+    """The size of a torn last record, which opening the log removes; 0 if there is none."""
     previous_index: int = 0
     """The index before the first entry, covered by a snapshot; 0 for a complete log."""
     previous_term: int = 0
     older: OlderEntries | None = None
-    """What is known of entries before ``entries`` that were left on disk."""
+    """A summary of the entries before ``entries`` that were not loaded into memory."""
 
     @property
     def last_index(self) -> int:
@@ -72,9 +81,9 @@ class LoadedLog(NamedTuple):
     path: Path
     header: SegmentHeader
     end: int
-    """Where the last intact record of the last segment ends, bytes."""
+    """The byte offset at which the last segment's last intact record ends."""
     size: int
-    """Bytes of the last segment's file."""
+    """The size of the last segment's file."""
     sealed: bool
     """The last record is a seal, or the log is empty."""
     raised: bool
@@ -91,7 +100,7 @@ class _Invalid(Exception):
 
 
 class Replay:
-    """The logical content of a log, record by record, from the segment ``number`` on."""
+    """Rebuilds a log's state record by record, starting at segment ``number``."""
 
     def __init__(self, state: LogState = EMPTY, number: int = 1, window: Window = ALL) -> None:
         self.log = RaftLog([], state.last_index, state.last_term)
@@ -104,7 +113,7 @@ class Replay:
 
     @property
     def entries(self) -> list[Entry]:
-        """Those that are kept in memory."""
+        """The entries that are kept in memory."""
         return self.log.slice(self.log.window_start, self.log.last_index)
 
     @property
@@ -152,7 +161,7 @@ class Replay:
 
     def _write(self, write: Any, point: IndexPoint) -> None:
         _, hard_state, truncate_from, rows, commit_index, *rest = _tuple(write)
-        # Version 1 knew no snapshots, and its writes end here.
+        # Version 1 had no snapshots, so its writes lack these two fields.
         reset, compact_to = rest or (None, 0)
         self.sealed = False
         tracker = self.tracker
@@ -267,7 +276,7 @@ def _number(value: Any) -> int:
 
 
 def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL) -> LoadedLog:
-    """Read a whole log and check it, and keep as much of it as ``window`` says. Writes nothing.
+    """Read and verify a whole log, keeping in memory only the entries within ``window``. Writes nothing.
 
     Raises StorageCorrupt naming file, offset and index; StorageFormatUnknown; StorageError.
     """
@@ -310,7 +319,7 @@ def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL)
 
 
 def _begin(path: Path, header: SegmentHeader, window: Window) -> Replay:
-    """Begin to read with this segment, which is the first that the manifest counts."""
+    """Start the replay at the first segment that the manifest lists."""
     if header.number == 1:
         if header.previous_end != 0 or header.state not in (None, EMPTY):
             raise corrupt(path, 0, 1, "it is the first segment but its header refers to an earlier one")
@@ -376,8 +385,7 @@ def _require_torn_tail(path: Path, data: bytes, seed: int, offset: int, index: i
     """Raise StorageCorrupt unless what is at ``offset`` can be a torn write."""
     if not is_last:
         raise corrupt(path, offset, index, "there is no intact record, and a later segment exists")
-    # From the next byte on, not from where the damaged header says the next record is: that length
-    # may be what is damaged.
+    # Search from the next byte instead of skipping the record, because its length field may be corrupt.
     following = header_after(data, seed, offset + 1)
     if following is not None:
         raise corrupt(path, offset, index, f"there is no intact record, but a later one exists at {following}")

@@ -33,7 +33,7 @@ class Reserve:
     """The file ``reserve`` of a data directory. Used by any thread."""
 
     def __init__(self, disk: Disk, root: Path, size: int) -> None:
-        """``size`` in bytes; 0 for none. Writes nothing."""
+        """``size`` is in bytes, and 0 disables the reserve. The file is created later, by :meth:`make`."""
         self._disk = disk
         self._path = root / RESERVE
         self._size = size
@@ -80,7 +80,7 @@ class Reserve:
         self._disk.sync_directory(self._path.parent)
 
     def give_up(self) -> bool:
-        """Delete the file, because the disk is full; whether there was one."""
+        """Delete the file to free space on a full disk. Returns whether it was deleted."""
         with self._lock:
             if not self._held:
                 return False

@@ -64,14 +64,14 @@ class Restored(NamedTuple):
     path: Path
     identity: Identity
     snapshot: Snapshot
-    """With the configuration of the new cluster."""
+    """The restored snapshot, relabelled with the new cluster's configuration."""
 
 
 def restored_configuration(before: Configuration, members: Mapping[str, str] | None) -> Configuration:
-    """The configuration that a cluster restored from a snapshot with ``before`` begins with.
+    """The initial configuration of a cluster restored from a snapshot whose configuration is ``before``.
 
-    ``members`` are the voters, peer address by node id; None for the members of the snapshot, a change that
-    was under way taken to its end. Raises ConfigurationError.
+    ``members`` maps the new voters' node ids to their peer addresses. If it is None, the snapshot's members are kept,
+    and a joint configuration is completed. Raises ConfigurationError.
     """
     if members is None:
         return leave_joint(before) if before.is_joint else before
@@ -104,9 +104,9 @@ def restore_directory(
 ) -> Restored:
     """Make the data directory of ``node_id``, a member of ``configuration``, from a saved snapshot.
 
-    ``read_state(contents)`` is given what has been written, and raises if it is not a state that this
-    version reads. Raises DirectoryOccupied where there is anything already, DirectoryLocked,
-    SnapshotDamaged, StorageFormatUnknown, StorageFull, StorageError, and what ``read_state`` raises.
+    ``read_state(contents)`` receives the written snapshot and must raise if this version cannot read it. Raises
+    DirectoryOccupied if the directory is not empty, DirectoryLocked, SnapshotDamaged, StorageFormatUnknown,
+    StorageFull, StorageError, and any error from ``read_state``.
     """
     root = Path(path).absolute()
     disk = RealDisk() if disk is None else disk

@@ -1,23 +1,23 @@
-"""The files a log is made of.
+"""Segment files, which hold the log's records.
 
-``log/`` holds segments named by number, ``0000000000000001.log`` and on. A segment begins with a sector
-of its own of 512 bytes, big-endian::
+Segments are numbered files in ``log/``, starting with ``0000000000000001.log``. Each begins with a 512-byte, big-endian
+header::
 
     magic "fenceplg" | version u16 | header bytes u16 | number u64 | previous end u64 |
     salt 16 bytes | instance id 16 bytes |
     term u64 | last index u64 | last term u64 | commit index u64 | vote length u8, vote |
     zeros | CRC-32C u32 of all before it
 
-"Previous end" is where the segment before it ends: a segment that lost its tail is seen even if the
-loss falls between two records. The line with term and vote is the log as the segments before this one
-leave it: a check on them while they are there, and what takes their place when they were deleted.
-Version 1 has zeros there. Space behind the last record is written in advance with zeros, which
-are never a record: a sync that does not change the size of a file costs about half. Or a segment is made
-of an old one (``spare``) and has old records there, which are none under its salt. Then a sector of zeros,
-the *end mark*, is written behind each record and is overwritten by the next.
+"Previous end" is the length of the previous segment. It exposes a segment that lost its tail, even if the loss falls on
+a record boundary. Term, indexes and vote are the log's state when this segment was started. Recovery checks them
+against the earlier segments, or starts from them if those were deleted. Version 1 has zeros in these fields.
 
-A segment gets its name only when its header is synced, and is used only when its name and then the
-manifest are (``chain``, S14). So a named segment without an intact header is damage, whatever its place.
+Space after the last record is preallocated with zeros, because a sync that does not change the file's size costs about
+half as much. A recycled file (see ``spare``) contains old records instead, which are invalid under the new salt. In
+such a file each record is followed by a sector of zeros, the *end mark*, which the next record overwrites.
+
+A segment is renamed into place only after its header is synced, and used only after its name and the manifest are
+durable (see ``chain``). A segment with an invalid header is therefore always corrupt, even if it is the last one.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ SUFFIX = ".log"
 
 DEFAULT_SEGMENT_BYTES = 64 << 20
 AHEAD_BYTES = 1 << 20
-"""How much is written in advance at a time; again when less than a quarter of it is left."""
+"""How much space is preallocated at a time. More is added when less than a quarter of it is left."""
 
 VOTE_BYTES_MAX = 255
 
@@ -58,12 +58,12 @@ _END_MARK = bytes(SECTOR_BYTES)
 class SegmentHeader(NamedTuple):
     number: int
     previous_end: int
-    """Bytes of the segment before this one; 0 for the first."""
+    """The length of the previous segment in bytes; 0 for the first segment."""
     salt: bytes
     instance: bytes
-    """The directory's instance id: a segment of another node is not taken for ours."""
+    """The directory's instance id, which exposes segments copied from another node."""
     state: LogState | None
-    """The log where this segment begins; None in one of version 1, which does not say."""
+    """The log's state when this segment was started. None in version 1, which did not record it."""
 
     @property
     def seed(self) -> int:
@@ -71,12 +71,12 @@ class SegmentHeader(NamedTuple):
 
 
 def zeros_ahead(most: int) -> bytes:
-    """The next zeros to write in advance, at most so many."""
+    """One block of zeros for preallocation, at most ``most`` bytes long."""
     return _ZEROS[:most]
 
 
 def end_mark(end: int, size: int) -> bytes:
-    """What goes behind a record that ends at ``end`` of a file of ``size`` bytes of old records."""
+    """The end mark for a record that ends at ``end``; empty unless old records, up to ``size``, follow it."""
     return _END_MARK if end < size else b""
 
 
@@ -106,13 +106,13 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 
 
 def decode_segment_header(path: Path, data: bytes, index: int) -> SegmentHeader:
-    """The header of the segment with this content.
+    """Decode the header at the start of a segment's ``data``.
 
     ``index`` is the next log index, for the error. Raises StorageCorrupt, StorageFormatUnknown.
     """
     if not data.startswith(MAGIC):
         raise corrupt(path, 0, index, "it is not a log segment")
-    # Before length and checksum: a newer version may have another layout behind these two fields.
+    # Check the version first, because a newer format may lay out the rest differently.
     version = int.from_bytes(data[8:10], "big")
     if version > VERSION:
         raise format_unknown(path, f"it has format {version} and this program reads up to {VERSION}")
@@ -132,7 +132,7 @@ def _decode_state(data: bytes) -> LogState:
 
 
 def create_segment(disk: Disk, directory: Path, header: SegmentHeader) -> Path:
-    """Make a segment and its name durable. Its path."""
+    """Durably create an empty segment, and return its path."""
     path = directory / segment_name(header.number)
     temporary = path.with_name(path.name + TEMPORARY)
     try:
@@ -160,7 +160,7 @@ class ActiveSegment:
         allocated: int = 0,
         recycled: bool = False,
     ) -> None:
-        """``allocated``: how long the file is already; ``recycled``: with old records, and not with zeros."""
+        """``allocated`` is the file's current size. ``recycled`` means that it holds old records, not zeros."""
         self._file = file
         self.path = path
         self.header = header
@@ -170,12 +170,12 @@ class ActiveSegment:
         self._old_bytes = allocated if recycled else 0
         self._ahead = True
         self.refused = False
-        """The last record found no room and nothing of it is left: it may be tried again."""
+        """Whether the last append hit a full disk and was cleanly undone, so that it may be retried."""
 
     def append(self, kind: int, *body: bytes) -> None:
-        """Write one record, whose body may be in pieces, and sync it: durable when this returns.
+        """Write one record and sync it. The body may consist of several buffers.
 
-        Raises StorageError, for good; only where ``refused`` says so may it be tried again.
+        Raises StorageError. The failure is permanent unless ``refused`` is set afterwards.
         """
         end = self.end
         record = encode_record(self._seed, end, kind, *body)
@@ -187,8 +187,8 @@ class ActiveSegment:
             doing = "syncing"
             self._file.sync_data()
         except OSError as error:
-            # Half a record must not stay where another could be put behind it (S11). After a failed
-            # *sync* the whole record may be on disk, and what is there is for recovery to say (S12).
+            # Remove a partial record, so that no later record can follow it. If the sync failed with an I/O error, the
+            # whole record may be on disk; leave it for recovery to judge.
             if doing == "writing" or is_full(error):
                 self.refused = self._cut() and doing == "writing" and is_full(error)
             raise disk_failure(error, doing, self.path) from error
@@ -197,9 +197,9 @@ class ActiveSegment:
         self._allocated = max(self._allocated, self.end)
 
     def write_ahead(self, limit: int) -> None:
-        """Put zeros behind the last record if few are left, up to about ``limit`` bytes of file.
+        """Preallocate zeros after the last record if few are left, up to a file size of about ``limit``.
 
-        Only a saving: with no space left it is given up, and the next record says whether it fits.
+        This is only an optimization, so a full disk turns it off for this segment instead of raising an error.
         """
         if not self._ahead or self._allocated - self.end >= AHEAD_BYTES // 4 or self._allocated >= limit:
             return
@@ -209,8 +209,8 @@ class ActiveSegment:
             doing = "syncing"
             self._file.sync_data()
         except OSError as error:
-            # A sync that failed has lost something of this file, even for want of space, and a later one
-            # would succeed over the hole (S12). Only a write that found no room has left everything as it was.
+            # A failed sync is fatal even if the cause is a full disk: data may be lost, and a later sync would falsely
+            # succeed. Only a write that fails for lack of space is harmless.
             if doing == "syncing" or not is_full(error):
                 raise disk_failure(error, doing, self.path) from error
             self._ahead = False
@@ -219,7 +219,7 @@ class ActiveSegment:
         self._allocated += written
 
     def finish(self) -> None:
-        """Give back the space written in advance: a segment that is followed by another ends exactly."""
+        """Truncate the preallocated space. Every segment but the last must end with its last record."""
         try:
             self._file.truncate(self.end)
             self._file.sync()
@@ -227,7 +227,7 @@ class ActiveSegment:
             raise disk_failure(error, "finishing", self.path) from error
 
     def erase_old_records(self) -> None:
-        """Cut off what is left of the segment that this file was before it was recycled."""
+        """Truncate the old records that remain in a recycled file."""
         if self._old_bytes > self.end:
             self.finish()
             self._allocated, self._old_bytes = self.end, 0
@@ -237,7 +237,7 @@ class ActiveSegment:
             self._file.close()
 
     def _cut(self) -> bool:
-        """Nothing is left behind the last record; whether that is certain. If not, the next recovery cuts."""
+        """Truncate after the last record. Returns False if that failed; the next recovery then does it."""
         try:
             self._file.truncate(self.end)
             self._file.sync()
@@ -255,7 +255,7 @@ def open_segment(disk: Disk, path: Path, header: SegmentHeader, end: int) -> Act
 
 
 def clear_temporaries(disk: Disk, directory: Path) -> None:
-    """Remove what a crash left half made. Nothing with such a name has ever been used."""
+    """Delete temporary files left by a crash. They never hold data that is in use."""
     try:
         leftovers = [name for name in disk.list_directory(directory) if name.endswith(TEMPORARY)]
         for name in leftovers:

@@ -1,16 +1,16 @@
 """Reads and writes snapshot files.
 
-A snapshot is named by what it is of, ``0000000000000042-0000000000000003.snapshot``: last index and
-last term. Its file is a header and the contents as they are. The header, big-endian, is padded with
-zeros to a multiple of 512 bytes::
+A file is named after the snapshot's last index and last term, such as ``0000000000000042-0000000000000003.snapshot``.
+It holds a header followed by the unmodified contents. The header is big-endian and padded with zeros to a multiple of
+512 bytes::
 
     magic "fencesnp" | version u16 | group u32 | header bytes u32 | incarnation u64 | instance id 16 bytes |
     last index u64 | last term u64 | last time ns u64 | configuration index u64 |
     size u64 | CRC-32C of the contents u32 | length u32, configuration |
     zeros | CRC-32C u32 of all before it
 
-Size and checksum are known only after the last of the contents, so the header is written last. Until
-then its place holds zeros, which are invalid; and the file gets its name when all of it is synced.
+The size and checksum are known only at the end, so the header is written last. Until then it is all zeros, which
+readers reject. The file is renamed into place after it is synced.
 
 Version 2 is written for contents with volumes, which lie in files of their own (:mod:`.volumes`). The size counts them.
 The checksum covers only what is in this file: the catalog, which has the volumes' checksums, and the body.
@@ -39,7 +39,7 @@ VERSION = 2
 SUFFIX = ".snapshot"
 
 HEADER_BYTES_MAX = 1 << 24
-"""Far above any configuration; a longer one is damage, and not read into memory."""
+"""A longer header is treated as corruption and is not read into memory."""
 
 _HEADER = Struct(">8sHIIQ16sQQQQQII")
 _CHECK = Struct(">I")
@@ -54,7 +54,7 @@ class Owner(NamedTuple):
 
 
 class SnapshotFile(NamedTuple):
-    """A snapshot on disk. ``contents_at`` is where its contents begin, bytes."""
+    """A snapshot on disk. ``contents_at`` is the byte offset of its contents in the file."""
 
     path: Path
     label: Snapshot
@@ -88,7 +88,7 @@ def parse_snapshot_name(name: str) -> tuple[int, int] | None:
 
 
 def header_bytes(label: Snapshot) -> int:
-    """How long the header of a snapshot with this label is. Size and checksum do not matter."""
+    """The length of the header for this label, which does not depend on its size or checksum."""
     needed = _HEADER.size + len(encode_configuration(label.configuration)) + _CHECK.size
     return needed + -needed % SECTOR_BYTES
 
@@ -116,7 +116,7 @@ def encode_header(label: Snapshot, owner: Owner, version: int = 1) -> bytes:
 
 
 def read_header(disk: Disk, path: Path, owner: Owner) -> SnapshotFile:
-    """The snapshot in the file at ``path``, without a look at its contents.
+    """Read a snapshot file's header without checking its contents.
 
     Raises StorageCorrupt, StorageFormatUnknown, StorageError; FileNotFoundError is left to the caller.
     """
@@ -186,7 +186,7 @@ class Draft:
     def __init__(self, disk: Disk, path: Path, label: Snapshot, owner: Owner) -> None:
         self.label = label
         self.size_bytes = 0
-        """Of the contents, so far."""
+        """The size of the contents written so far."""
         self.checksum = 0
         self.volumes: tuple[VolumeName, ...] = ()
         self._disk = disk

@@ -1,11 +1,10 @@
-"""The ``SnapshotStore`` port on files: written aside, synced, named; the newest few are kept (S14).
+"""The file-based ``SnapshotStore``. Snapshots are written to a temporary file, synced and renamed.
 
-A snapshot takes the place of the log before it, so what is true of the log is true of it. What is not
-whole has no name. A named one that is not whole is damage, and the node refuses to start rather than
-go on from an older one: the log between the two may be gone, and that a node *had* what it lost is the
-one thing that nobody else knows (S10, S21).
+A snapshot replaces the log before it, so it must be as durable as the log. An incomplete snapshot never has its final
+name. If the newest one is invalid, it is therefore corrupt, and the node refuses to start. Falling back to an older one
+would be unsafe: the entries between the two may be gone, and the node would forget entries that it has acknowledged.
 
-The older ones are kept for those who are still reading them, and for people; nothing falls back to them.
+Older snapshots are kept only for transfers in progress and for operators.
 """
 
 from __future__ import annotations
@@ -34,21 +33,21 @@ from .volumes import VolumeFiles
 _log = get_logger("fencepost.storage")
 
 KEPT = 2
-"""How many stay unless more are asked for: the newest, and the one that peers may still be reading. It must not be
-less (``ports.SnapshotStore.write``)."""
+"""The default and minimum number of snapshots to keep: the newest, and the one that peers may still be receiving
+(see ``ports.SnapshotStore.write``)."""
 
 READ_BYTES = 1 << 20
-"""How much is read at a time."""
+"""The size of one read from a snapshot file."""
 
 WRITING = "writing" + TEMPORARY
 RECEIVING = "receiving" + TEMPORARY
 
 
 class FileSnapshotStore:
-    """:class:`~fencepost.raft.ports.SnapshotStore` in a data directory. One call at a time, but for ``newest``.
+    """A :class:`~fencepost.raft.ports.SnapshotStore` in a data directory. Only ``newest`` is thread-safe.
 
-    A failed write or sync is latched and raised by every later call that would write. A full disk is
-    not: what did not fit is gone without a trace, and may be tried again.
+    After a write or sync fails, every later write raises the same error. A full disk is the exception: the partial file
+    is removed, and the call may be retried.
     """
 
     def __init__(
@@ -61,7 +60,7 @@ class FileSnapshotStore:
         self._folder = folder
         self._owner = owner
         self._newest = newest
-        # By label, what can be read: what this process found or made, and did not delete.
+        # The readable snapshots by label: the one found at startup and those written since, until they are deleted.
         self._files = {} if newest is None else {newest.label: newest}
         self._volumes = VolumeFiles(disk, folder, () if newest is None else newest.volumes)
         self._receiving: SnapshotReceiver | None = None
@@ -69,16 +68,17 @@ class FileSnapshotStore:
 
     @classmethod
     def open(cls, directory: DataDirectory, *, kept: int = KEPT) -> FileSnapshotStore:
-        """Find and verify the newest snapshot of an open data directory, of which the ``kept`` newest stay.
+        """Find and verify the newest snapshot of an open data directory. ``kept`` is how many to retain.
 
-        What a crash left half made is deleted. Raises StorageCorrupt naming the file if the newest one
-        is damaged, StorageFormatUnknown if a newer version wrote it, StorageFull or StorageError.
+        Temporary files left by a crash are deleted. Raises StorageCorrupt if the newest snapshot is corrupt,
+        StorageFormatUnknown if a newer version wrote it, StorageFull or StorageError.
         """
         disk, folder = directory.disk, directory.snapshots_path
         _make_folder(disk, folder)
         clear_temporaries(disk, folder)
         try:
-            # A name that only the cache has must not be acted on: the log might be trimmed for it.
+            # Make the file names durable first. Otherwise the log could be trimmed for a snapshot that a power loss
+            # then removes.
             disk.sync_directory(folder)
         except OSError as error:
             raise disk_failure(error, "syncing", folder) from error
@@ -95,7 +95,7 @@ class FileSnapshotStore:
         return None if newest is None else newest.label
 
     def write(self, label: Snapshot, chunks: Iterable[bytes]) -> Snapshot:
-        """See the port. What ``chunks`` raises passes through, and no snapshot is kept then."""
+        """See ``SnapshotStore.write``. If iterating ``chunks`` raises, the partial snapshot is discarded."""
         draft = self._begin(WRITING, label)
         try:
             contents = Contents.of(chunks)
@@ -118,7 +118,7 @@ class FileSnapshotStore:
             return self._keep_only(kept if newest is None else kept | {newest.path.name})
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
-        """See the port. A part never spans two files, and each file is verified before its first part is given.
+        """See ``SnapshotStore.read``. A chunk never spans two files, and each file is verified when first read.
 
         Otherwise the recipient of a damaged snapshot would find out at the end, and ask for it again.
         """
@@ -143,21 +143,21 @@ class FileSnapshotStore:
         return verified(self._disk, self._find(snapshot), self._volumes)
 
     def store_chunk(self, snapshot: Snapshot, offset: int, data: bytes) -> int:
-        """See the port. A full disk forgets what was under way."""
+        """See ``SnapshotStore.store_chunk``. If the disk is full, the partial snapshot is discarded."""
         if offset == 0:
             self._forget_receiving()
             self._receiving = SnapshotReceiver(self._begin(RECEIVING, snapshot), self._volumes)
         receiver = self._receiving
         if receiver is None or receiver.draft.label != snapshot:
             return 0
-        # More than was announced is not stored: it would fill the disk on the word of a peer.
+        # Ignore data beyond the announced size, so that a faulty peer cannot fill the disk.
         if offset == receiver.offset and offset + len(data) <= snapshot.size_bytes:
             try:
                 with self._latching_failures():
                     receiver.append(data)
             except StorageError as error:
                 self._forget_receiving()
-                if isinstance(error, StorageFull):  # The log needs the space more.
+                if isinstance(error, StorageFull):  # Free the space for the log.
                     self._prune_volumes()
                 raise
         return receiver.offset
@@ -177,11 +177,11 @@ class FileSnapshotStore:
             raise
         return True
 
-    # -- inside -------------------------------------------------------------------------------------
+    # -- internals ----------------------------------------------------------------------------------
 
     @contextmanager
     def _latching_failures(self) -> Iterator[None]:
-        """What is done to the disk in here fails for good (S12), unless the disk is full."""
+        """Make a storage error in this block permanent, unless it is a full disk. Retrying a failed sync is unsafe."""
         if self._failure is not None:
             raise self._failure
         try:
@@ -216,7 +216,7 @@ class FileSnapshotStore:
     def _publish(self, draft: Draft) -> Snapshot:
         with self._latching_failures():
             file = draft.publish()
-            # One of the same index and term had the same name, and is gone.
+            # The rename has replaced any earlier snapshot with the same index and term.
             self._files = {label: kept for label, kept in self._files.items() if kept.path != file.path}
             self._files[file.label] = file
             if self._newest is None or file.label.last_index >= self._newest.label.last_index:
@@ -225,7 +225,7 @@ class FileSnapshotStore:
         return file.label
 
     def _prune(self, published: SnapshotFile, newest: SnapshotFile) -> None:
-        """Delete the older ones. Only now: what takes their place is durable (S14)."""
+        """Delete older snapshots. This is safe only after the new one is durable."""
         self._keep_only({name for _, name in self._names()[-self._kept :]} | {published.path.name, newest.path.name})
 
     def _names(self) -> list[tuple[tuple[int, int], str]]:
@@ -250,7 +250,8 @@ class FileSnapshotStore:
         kept = set(filter(parse_snapshot_name, names_in(self._disk, self._folder)))
         referenced = {name for file in self._files.values() for name in file.volumes}
         for name in sorted(kept - {file.path.name for file in self._files.values()}):
-            with suppress(StorageError, FileNotFoundError):  # From before the last start: nothing depends on it.
+            # An older snapshot from before this start is never read, so errors do not matter.
+            with suppress(StorageError, FileNotFoundError):
                 referenced.update(read_header(self._disk, self._folder / name, self._owner).volumes)
         if self._receiving is not None:
             referenced.update(self._receiving.draft.volumes)
@@ -279,7 +280,7 @@ def find_newest(disk: Disk, folder: Path, owner: Owner) -> SnapshotFile | None:
 
 
 def verify(disk: Disk, file: SnapshotFile) -> None:
-    """Raises StorageCorrupt unless the contents are what the header says, no more and no less."""
+    """Raise StorageCorrupt unless the contents have exactly the size and checksum in the header."""
     _verify_own(disk, file)
     volumes = VolumeFiles(disk, file.path.parent)
     for name in file.volumes:
@@ -296,8 +297,8 @@ def _verify_own(disk: Disk, file: SnapshotFile) -> None:
 def check_log_follows(folder: Path, newest: Snapshot | None, recovered: Recovered) -> None:
     """Raise StorageCorrupt if entries are missing between the newest snapshot and the log.
 
-    ``folder`` is that of the snapshots. A log starts after another index than 0 only because there was
-    a durable snapshot up to there.
+    ``folder`` is the snapshot directory. A log is compacted only up to a durable snapshot, so a gap means that a
+    snapshot was lost.
     """
     begins = recovered.previous_index
     reached = 0 if newest is None else newest.last_index
@@ -315,7 +316,7 @@ def verified(disk: Disk, file: SnapshotFile, volumes: VolumeFiles | None = None)
 
 
 def _body(disk: Disk, file: SnapshotFile) -> Iterator[bytes]:
-    """The body in parts; the last one only if the checksum of all of them is right."""
+    """Yield the body in chunks. The last chunk is withheld until the checksum is verified."""
     catalog = encode_catalog(file.volumes)
     check = google_crc32c.value(catalog)
     held: bytes | None = None
@@ -350,7 +351,7 @@ def _not_kept(snapshot: Snapshot) -> NotFound:
 
 
 def _make_folder(disk: Disk, folder: Path) -> None:
-    """A directory that was formatted before there were snapshots has no place for them."""
+    """Create the snapshot directory, which data directories of early versions lack."""
     if is_directory(disk, folder):
         return
     try:

@@ -1,17 +1,14 @@
-"""The file that the next segment is made of, ready before it is needed.
+"""The spare: a preallocated file that becomes the next segment.
 
-A sync costs about half where it changes no size, and less where it writes nothing twice. So a log goes on in
-a file that is as long as a segment already:
+A sync costs about half as much if it does not change the file's size. Each new segment therefore starts as a full-size
+file. If possible, that is a trimmed segment, which needs no extra writes. Otherwise it is a file of zeros, written
+gradually while the second half of the active segment fills up.
 
-* a segment that was given up, where there is one: its bytes are on the disk, nothing has to be written;
-* else one of zeros, written piece by piece while the second half of the segment in use fills up.
+A recycled file still contains old records. They fail their header checksums in the new segment, because it gets a
+different salt (:meth:`Spare.draw_salt`). A sector of zeros marks the end of the new records (see ``segments``).
 
-What a recycled file holds is old records. Their header checksums began with another salt's seed, and a new
-use never has that seed again (:meth:`Spare.draw_salt`), so none of them is a record of the new segment. Where
-the new records end is said by a sector of zeros behind the last one (``segments``).
-
-The file's name ends like that of everything half made, so each start removes it: nobody has to know what a
-crash has left in it. It is no part of the log until it has a header, and then a segment's name.
+The spare has a temporary name, so every start deletes it, and its contents after a crash do not matter. It joins the
+log only when it is given a header and renamed.
 """
 
 from __future__ import annotations
@@ -39,15 +36,15 @@ from .statefiles import TEMPORARY, create_anew
 SPARE = "spare" + TEMPORARY
 
 SHORTEST = 8
-"""A segment is recycled if it has at least this part of a segment's full size."""
+"""A segment is recycled only if it is at least 1/``SHORTEST`` of the full segment size."""
 
 
 class Spare:
-    """At most one file in a log's directory. Used by the writer only."""
+    """Manages the single spare file in a log's directory. Used only by the writer."""
 
     def __init__(self, disk: Disk, directory: Path, segment_bytes: int) -> None:
         self.allowed = True
-        """There is room for a spare: one is prepared, or a segment kept for it."""
+        """Whether the disk has enough free space to keep a spare."""
         self._disk = disk
         self._path = directory / SPARE
         self._segment_bytes = segment_bytes
@@ -57,19 +54,19 @@ class Spare:
 
     @property
     def size(self) -> int:
-        """Bytes that are ready; 0 where there is no spare."""
+        """The spare's current size in bytes; 0 if there is none."""
         return self._size
 
     def prepare(self, end: int) -> None:
-        """Write the next piece of zeros, if the segment in use, which is filled up to ``end``, calls for one.
+        """Extend the spare with zeros, keeping pace with the active segment, which is filled up to ``end``.
 
-        Only a saving: with no space left it is given up. Raises StorageError.
+        This is only an optimization, so on a full disk the spare is deleted. Other failures raise StorageError.
         """
         limit = self._segment_bytes
         if not self.allowed or self._old_seed is not None or self._size >= limit:
             return
         piece = zeros_ahead(limit - self._size)
-        # Two bytes for each one written to the second half, so that both are full at once.
+        # Write two bytes for each byte in the active segment's second half, so that the spare is ready in time.
         if self._size + len(piece) > 2 * end - limit + len(piece):
             return
         try:
@@ -86,7 +83,7 @@ class Spare:
             self._size += len(piece)
 
     def recycle(self, path: Path) -> bool:
-        """Keep a segment that the log has given up, durably; whether it was. Else it is there to be deleted."""
+        """Try to keep a trimmed segment as the spare. If this returns False, the caller must delete the segment."""
         disk, limit = self._disk, self._segment_bytes
         if not self.allowed:
             return False
@@ -99,7 +96,7 @@ class Spare:
             disk.rename(path, self._path)
             self._file = disk.open(self._path, create=False)
         except StorageError:
-            # Its header is damaged. It is not needed any more.
+            # The segment's header is corrupt. That is harmless, because the segment is no longer needed.
             return False
         except OSError as error:
             raise disk_failure(error, "recycling", path) from error
@@ -107,14 +104,14 @@ class Spare:
         return True
 
     def draw_salt(self, entropy: Callable[[int], bytes]) -> bytes:
-        """A salt under which no record that the spare may hold is one."""
+        """Choose a salt under which the file's old records fail their checksums."""
         salt = entropy(16)
         while salt_seed(salt) == self._old_seed:
             salt = entropy(16)
         return salt
 
     def become(self, header: SegmentHeader) -> ActiveSegment:
-        """Make the spare, which must be there, the segment with this header, and its name durable."""
+        """Durably turn the spare, which must exist, into the segment with this header."""
         path = self._path.with_name(segment_name(header.number))
         file = self._file
         assert file is not None
@@ -132,11 +129,11 @@ class Spare:
 
     @property
     def recycled(self) -> bool:
-        """Whether it holds old records."""
+        """Whether the spare is a recycled segment and so holds old records."""
         return self._old_seed is not None
 
     def give_up(self) -> bool:
-        """Delete the spare; whether there was one."""
+        """Delete the spare. Returns whether there was one."""
         if self._file is None:
             return False
         self.close()
@@ -145,7 +142,7 @@ class Spare:
         return True
 
     def close(self) -> None:
-        """Let go of the file. The next start removes it."""
+        """Close the file. The next start deletes it."""
         if self._file is not None:
             with contextlib.suppress(OSError):
                 self._file.close()

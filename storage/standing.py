@@ -20,7 +20,7 @@ from ..raft.core.events import Persist
 
 
 class LogState(NamedTuple):
-    """What a segment's header says of everything before it."""
+    """The state of the log at one point, as stored in a segment's header."""
 
     hard_state: HardState
     last_index: int
@@ -37,7 +37,7 @@ class Start(NamedTuple):
 
     number: int
     last_index: int
-    """The last index before it."""
+    """The log's last index when the segment was started."""
 
 
 class LogStateTracker:
@@ -66,11 +66,11 @@ class LogStateTracker:
         self.compact_to = 0
         """Entries up to this index are no longer needed."""
         self.freed = False
-        """Something was compacted or reset since the owner last cleared this."""
+        """Set by a compaction or reset. The writer clears it when it trims segments."""
         self.number = number
-        """The segment in use."""
-        # (first index, term) of every run of entries of one term, so that the term of what is last
-        # after a truncation needs no look at the entries.
+        """The number of the active segment."""
+        # (first index, term) of each run of entries with the same term. It gives the last term after a truncation
+        # without reading entries.
         self._terms: list[tuple[int, int]] = []
         self._starts = [Start(number, state.last_index)]
 
@@ -83,11 +83,11 @@ class LogStateTracker:
         return LogState(self.hard_state, self.last_index, self.last_term, self.commit_index)
 
     def first_needed(self) -> int:
-        """The number of the segment that the log has to be read from; 0 where that is not known."""
+        """The number of the oldest segment that recovery needs; 0 if unknown."""
         return max((start.number for start in self._starts if start.last_index <= self.compact_to), default=0)
 
     def start_after(self, index: int) -> Start | None:
-        """The first segment that the log can be read from, and that begins after ``index``."""
+        """The first segment that begins after ``index`` and at which recovery can start."""
         return next((start for start in self._starts if start.last_index >= index), None)
 
     def holds_freed(self) -> bool:
@@ -96,10 +96,10 @@ class LogStateTracker:
             not self._starts or self._starts[-1].number < self.number or self._starts[-1].last_index < self.compact_to
         )
 
-    # -- what changes it ----------------------------------------------------------------------------
+    # -- updates ------------------------------------------------------------------------------------
 
     def take(self, write: Persist) -> None:
-        """Truncation, reset, hard state, entries, in this order."""
+        """Apply one write, in the order truncation, reset, hard state, entries."""
         _, hard_state, truncate_from, entries, commit_index, reset, compact_to = write
         if truncate_from:
             self.truncate(truncate_from)
@@ -134,7 +134,7 @@ class LogStateTracker:
         self.compact(last_index)
 
     def append(self, entries: list[Entry]) -> None:
-        """Entries that follow ``last_index``; at least one."""
+        """Record one or more entries that follow ``last_index``."""
         term = self.last_term
         if entries[-1].term != term:
             for entry in entries:

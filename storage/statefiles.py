@@ -1,8 +1,7 @@
 """Small files that are replaced as a whole: checksummed, and either old or new after any crash.
 
-Layout, big-endian: magic ``fencepst``, version u16, body length u32, body (msgpack), CRC-32C u32.
-The checksum also covers the file's kind, so that one state file cannot pass for another. The version
-is that of the kind: each goes its own way.
+Layout, big-endian: magic ``fencepst``, version u16, body length u32, body (msgpack), CRC-32C u32. The checksum also
+covers the file's kind, so that one state file cannot be mistaken for another. Each kind has its own version number.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ def encode_state(kind: str, body: dict[str, Any], version: int = VERSION) -> byt
 
 
 def decode_state(path: Path, kind: str, data: bytes, newest: int = VERSION) -> dict[str, Any]:
-    """The body of a state file of this kind. ``newest``: the highest version of it that is known.
+    """Decode a state file of this kind. ``newest`` is the highest format version that the caller can read.
 
     Raises StorageFormatUnknown for a newer version, StorageCorrupt for anything else that is wrong.
     """
@@ -90,7 +89,7 @@ def write_new_file(disk: Disk, path: Path, content: bytes) -> None:
 
 
 def create_anew(disk: Disk, path: Path) -> File:
-    """An empty file, open for writing, in the place of a leftover of the same name."""
+    """Create an empty file and open it for writing, replacing any leftover with the same name."""
     try:
         return disk.open(path, create=True)
     except FileExistsError:

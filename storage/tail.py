@@ -1,4 +1,4 @@
-"""The end of the log's chain of segments, where it is written: appending, rolling on, trimming behind."""
+"""The write end of the log: appends records, starts new segments and trims old ones."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from .spare import Spare
 from .standing import LogStateTracker
 
 ROLL_FRACTION = 8
-"""A segment that holds compacted entries ends early, once it is this part of its full size: a log whose
-entries are all in the segment in use could never be trimmed. Smaller logs keep their entries."""
+"""A segment with compacted entries is ended early, once it reaches 1/``ROLL_FRACTION`` of its full size. Only whole
+segments are deleted, so a log that fits in one segment could otherwise never be trimmed."""
 PREALLOCATE_BELOW_BYTES = 128 << 10
 """For larger records, writing zeros first costs more than the metadata update that it saves each sync."""
 
 
 class LogTail:
-    """Used by the writer only. All of it raises StorageError, and after that no record may be written."""
+    """Used only by the writer. After any method raises StorageError, no further record may be written."""
 
     def __init__(
         self,
@@ -51,18 +51,18 @@ class LogTail:
         self._mean_bytes = 0
         """A moving average of the record size."""
         self._uncounted_bytes = 0
-        """Appended since the room was last told."""
+        """Bytes appended since they were last reported to ``space``."""
         self.erase_through = 0
         """No file should hold the entries up to this index. Set by any thread."""
         self.erasure = (0, Erasure(done=True))
-        """The last such index that the writer acted on, and how far it got. Read by any thread."""
+        """The last ``erase_through`` that the writer handled, and the result. Read by any thread."""
 
     @property
     def directory(self) -> Path:
         return self.segment.path.parent
 
     def append(self, kind: RecordType, *body: bytes) -> int:
-        """Write one record and sync it; its offset. Nothing of it is kept where that fails for want of room."""
+        """Write and sync one record, and return its offset. On a full disk, free some space and retry."""
         segment = self.segment
         offset = segment.end
         while True:
@@ -71,20 +71,20 @@ class LogTail:
                 self._uncounted_bytes += segment.end - offset
                 return offset
             except StorageFull:
-                # A *write* that found no room has lost nothing, and its half record is cut away (S11). A
-                # sync that did may have lost anything (S12).
+                # A write that hit a full disk was undone and can be retried. A failed sync may have lost data, so it
+                # cannot.
                 if not (segment.refused and self.space.free_some()):
                     raise
 
     def housekeep(self) -> None:
-        """What later writes would have to wait for, done while nobody waits for this one.
+        """Trim, roll and preallocate. This runs after a write is acknowledged, so it does not delay that write.
 
-        What was compacted is given up here: the write that said so is durable (S14).
+        Compacted segments may be deleted here, because the write that recorded the compaction is durable.
         """
         tracker = self._tracker
         freed, tracker.freed = tracker.freed, False
         if freed:
-            # Before a roll too: where space is short, what is given up makes some.
+            # Trim before rolling too, since the new segment may need the freed space.
             self._trim()
         if self.segment.end >= self._segment_bytes or (
             freed and tracker.holds_freed() and self.segment.end >= self._segment_bytes // ROLL_FRACTION
@@ -104,7 +104,7 @@ class LogTail:
             self._spare.prepare(self.segment.end)
 
     def _erase(self, index: int) -> Erasure:
-        """Only whole segments are deleted, so the one in use ends if it holds such entries."""
+        """Remove entries up to ``index`` from disk. Rolls first if the active segment holds any of them."""
         if self._tracker.last_index < index:
             return Erasure(done=False)  # The write that resets the log to a received snapshot is still to come.
         if self._tracker.start_after(index) is None:
@@ -131,7 +131,8 @@ class LogTail:
         if first <= self.first_segment:
             return
         header = self.segment.header
-        # First, so that whoever does not find a segment, or finds another in its file, knows why.
+        # Update the index first, so that a concurrent reader reports a deleted or recycled segment as compacted, not
+        # corrupt.
         self._index.drop_before(first)
         trim(self._disk, self.directory, header.instance, Manifest(first, header.number), self._spare, self.space)
         self.first_segment = first

@@ -1,6 +1,6 @@
 """The files of the volumes that snapshots refer to (``raft.core.contents``).
 
-A volume is synced before it is named, and its name is synced before any snapshot that refers to it is named.
+A volume is synced before it is renamed into place, and is durable before any snapshot that refers to it.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class VolumeFiles:
         self.read(name, 0, name.size)
 
     def has(self, name: VolumeName) -> bool:
-        """Whether an intact copy is here."""
+        """Whether an intact copy of the volume is on disk."""
         if name in self._unsynced:
             return False
         if name not in self._verified:
@@ -70,7 +70,7 @@ class VolumeFiles:
         return name in self._verified
 
     def write(self, name: VolumeName, data: bytes) -> None:
-        """A file of that name, which the state may be reading, stays in place if this fails."""
+        """Durably write a volume. If this fails, an existing file of that name stays, since it may be in use."""
         temporary = self._folder / ("volume" + TEMPORARY)
         try:
             with closing(create_anew(self._disk, temporary)) as file:
@@ -95,11 +95,15 @@ class VolumeFiles:
         return volume
 
     def prune(self, referenced: set[VolumeName]) -> bool:
-        """Delete the others. False if some stay because they are in use. A deletion that a crash undoes is repeated."""
+        """Delete unreferenced volumes. Returns False if some remain because they are still being read.
+
+        Deletions are not synced. If a crash undoes one, the next call repeats it.
+        """
         needed = referenced | {volume.name for volume in self._in_use}
         self._verified &= needed
         present = set(names_in(self._disk, self._folder))
-        # Otherwise the loss would show only at the next read or start, when the other copies may be gone too.
+        # Report missing files now. Otherwise the loss would show only at the next read or start, when the other nodes'
+        # copies may be gone too.
         if missing := sorted(set(map(_file_name, self._verified)) - present):
             _log.error("volumes_missing", count=len(missing), first=missing[0], next_step=REPAIR_VOLUME)
         try:

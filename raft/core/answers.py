@@ -62,7 +62,7 @@ def handle_install_snapshot_response(state: RaftState, source: str, message: Ins
 def _matches(state: RaftState, source: str, progress: Progress, match_index: int) -> None:
     """The follower's log matches up to ``match_index``, durably."""
     if match_index > state.log.last_index:
-        return  # Not of this leader's log; nothing of it can be believed.
+        return  # The index is beyond this leader's log, so the response is invalid.
     if progress.lost_index and progress.still_missing(match_index, state.log.previous_index):
         return
     if progress.acknowledged(match_index):
@@ -70,7 +70,7 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
         if advance_commit_index(state):
             committed_more(state)
     if state.role is not Role.LEADER or state.lost_quorum():
-        return  # Without a quorum nothing is sent that renews a follower.
+        return  # A leader without a quorum must not reset its followers' election timers.
     send_entries(state, source, progress)
     if state.transfer is not None:
         drive_transfer(state)
@@ -79,7 +79,7 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
 
 
 def committed_more(state: RaftState) -> None:
-    """The leader's commit index has moved."""
+    """Do the work that was waiting for the leader's commit index to advance."""
     configuration_committed(state)
     if state.pending_reads:
         confirm_reads(state)

@@ -18,7 +18,7 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
     entries = message.entries
     last_new_index = message.prev_log_index + len(entries)
     if entries and (entries[0].index != message.prev_log_index + 1 or entries[-1].index != last_new_index):
-        return  # Not what any leader sends; nothing of it can be believed.
+        return  # The entries do not follow prev_log_index, so the message is invalid.
     if message.term > state.current_term or state.role is not Role.FOLLOWER or state.leader != source:
         state.become_follower(message.term, source, "heard from the leader")
     heard_from_leader(state)
@@ -28,8 +28,8 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
     if message.prev_log_index > state.commit_index and not log.matches(message.prev_log_index, message.prev_log_term):
         state.send(source, _refusal(state, message))
         return
-    # At or below the commit index the logs agree by leader completeness, whether or not the entry
-    # is still there to compare. Where it is there, it is compared.
+    # Up to the commit index the logs must agree (leader completeness), even if the entry has been compacted. If it is
+    # still in the log, verify that.
     if message.prev_log_index <= state.commit_index:
         _check_committed(state, source, message.prev_log_index, message.prev_log_term)
 
@@ -39,7 +39,7 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
         if skip < len(entries):
             first = entries[skip].index
             if first <= log.last_index:
-                state.truncate_from(first)  # Only at a conflicting term, then the whole tail.
+                state.truncate_from(first)  # The terms conflict, so delete this entry and all later ones.
             state.append_entries(entries[skip:] if skip else entries)
         if last_new_index > state.durable_index:
             after = state.write_sequence
@@ -56,7 +56,7 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
 
 
 def heard_from_leader(state: RaftState) -> None:
-    """The leader of this term is alive, and counts this node as one of its cluster."""
+    """Record contact with the current leader, which also shows that this node is still a member."""
     state.last_leader_contact = state.now
     state.leader_down = False
     state.removed = False

@@ -1,8 +1,7 @@
 """When an entry is committed (thesis section 3.6.2).
 
-A leader counts copies only of entries of its own term; entries of earlier terms are committed
-with them, never by counting (the five-node figure 3.7). A leader's own copy counts
-once it is durable, like anybody's, and only while it is a voter (section 4.2.2).
+A leader counts replicas only for entries of its own term. Earlier entries are committed indirectly, along with those
+(figure 3.7). The leader's own copy counts once it is durable, and only while the leader is a voter (section 4.2.2).
 """
 
 from __future__ import annotations
@@ -26,9 +25,9 @@ def advance_commit_index(state: RaftState) -> bool:
 
 
 def report_apply(state: RaftState) -> None:
-    """Ask for everything to be applied that is committed and durable *here*.
+    """Tell the caller to apply the entries that are both committed and durable on this node.
 
-    Waiting for the local disk keeps what a node has acted on within what it can recover.
+    Waiting for the local disk ensures that a node never applies an entry that it could lose in a crash.
     """
     index = min(state.commit_index, state.durable_index)
     if index > state.apply_reported:

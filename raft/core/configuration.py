@@ -5,7 +5,7 @@ A change of one voter goes from a configuration to the next directly: their majo
 majority of the old voters and one of the new (section 4.3). Learners receive the log and are counted
 in no quorum (section 4.2.1).
 
-This file is arithmetic: it knows no log and no leader. When a change may be made is ``membership``'s.
+This module only computes configurations. ``membership`` decides when a change is allowed.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ class ConfigurationInvalid(ValueError):
 
 class ChangeKind(IntEnum):
     ADD_VOTER = 0
-    """Make it a voter, whether it is new or a learner."""
+    """Add a new voter, or promote a learner."""
     ADD_LEARNER = 1
-    """Make it a learner, whether it is new or a voter."""
+    """Add a new learner, or demote a voter."""
     REMOVE = 2
-    """Take it out of the configuration. Its node id is retired: it never comes back."""
+    """Remove the node and retire its id, which can never be used again."""
     UPDATE = 3
-    """Change only its address."""
+    """Change only the node's address."""
 
 
 class Change(NamedTuple):
-    """One step of a change. ``address`` is where its peers reach the node, empty to leave it as it is."""
+    """One step of a membership change. ``address`` is the node's peer address; empty leaves it unchanged."""
 
     kind: ChangeKind
     node_id: str
@@ -55,7 +55,7 @@ class Configuration(NamedTuple):
     retired: tuple[str, ...] = ()
     """Ids that were removed. A removed node may not know it yet; its id is never used again."""
     addresses: tuple[tuple[str, str], ...] = ()
-    """(node id, peer address) of members that were given one with a change; others are configured."""
+    """(node id, peer address) pairs set by membership changes. Other addresses come from the configuration file."""
 
     @property
     def quorum(self) -> int:
@@ -68,7 +68,7 @@ class Configuration(NamedTuple):
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Everybody who receives the log, sorted."""
+        """All nodes that receive the log, sorted."""
         return _sorted({*self.voters, *self.outgoing, *self.learners, *self.learners_next})
 
     def is_voter(self, node_id: str) -> bool:
@@ -114,7 +114,7 @@ def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configura
         elif kind is ChangeKind.ADD_LEARNER:
             voters.discard(node_id)
             if node_id in outgoing:
-                # Still a voter of the old configuration; nobody is voter and learner at once.
+                # The node is still an outgoing voter, and cannot be a learner at the same time.
                 learners_next.add(node_id)
             else:
                 learners.add(node_id)
@@ -166,7 +166,7 @@ def enter_joint(configuration: Configuration, changes: Sequence[Change], *, auto
 
 
 def leave_joint(configuration: Configuration) -> Configuration:
-    """The new configuration alone."""
+    """The configuration that follows a joint one: only the new voters remain."""
     if not configuration.is_joint:
         raise ConfigurationInvalid("there is no joint configuration to leave")
     learners = _sorted({*configuration.learners, *configuration.learners_next})
@@ -181,7 +181,7 @@ def leave_joint(configuration: Configuration) -> Configuration:
     return made
 
 
-# -- as the data of a log entry -----------------------------------------------------------------------
+# -- encoding in log entries --------------------------------------------------------------------------
 
 _PARTS = ("voters", "outgoing", "learners", "learners_next", "retired")
 

@@ -1,7 +1,7 @@
 """The contents of a snapshot: immutable *volumes*, which successive snapshots share, and a body.
 
-As bytes they are a catalog, the volumes in its order, and the body; without volumes, only the body. A store that
-recognises :class:`Contents` keeps each volume once. Every other reader sees one self-contained stream.
+Serialized, the contents are a catalog, the volumes in catalog order, and the body. Without volumes there is only the
+body. A store that recognises :class:`Contents` stores each volume once. Other readers see one self-contained stream.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from .errors import StorageCorrupt
 
 _MAGIC = b"fencepsn\x00\x02"
-"""Version 2 of a body's head, so that earlier releases report an unknown format and not damage."""
+"""The catalog starts like a body of format 2, so that older releases report an unknown format, not corruption."""
 CATALOG_HEAD_BYTES = len(_MAGIC) + 4
 _NAME_BYTES = 24
 

@@ -18,7 +18,7 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
     if not state.may_be_needed or state.removed:
         return
     if state.disk_is_stalled():
-        return  # A vote of our own could not become durable; leave it to nodes whose disk works.
+        return  # This node could not persist its own vote, so let a node with a working disk campaign.
     if state.options.pre_vote:
         _start_pre_vote(state, "the leader is down" if early else "election timeout")
     else:
@@ -63,7 +63,7 @@ def campaign(state: RaftState, *, transfer: bool) -> None:
 
 
 def own_vote_durable(state: RaftState) -> None:
-    """Our vote for ourselves is on disk: now it counts."""
+    """Count this node's vote for itself, once that vote is durable."""
     if state.role is Role.CANDIDATE and state.durable_sequence >= state.hard_state_sequence:
         state.votes[state.node_id] = True
         _count_votes(state)
@@ -78,7 +78,7 @@ def _count_votes(state: RaftState) -> None:
 
 
 def _become_leader(state: RaftState) -> None:
-    """Lead, and append the no-op whose commitment says that everything before it is committed too."""
+    """Become leader and append a no-op. Committing it also commits all earlier entries."""
     state.role = Role.LEADER
     state.leader = state.node_id
     state.votes = {}
@@ -98,9 +98,9 @@ def _become_leader(state: RaftState) -> None:
 
 
 def _vote_refusal(state: RaftState, term: int, last_log_index: int, last_log_term: int) -> str:
-    """Why a vote in ``term`` is refused, apart from stickiness; empty if it is not.
+    """The reason to refuse a vote in ``term``, or the empty string. The caller checks leader stickiness.
 
-    Judged by term and log only. Who counts is decided by the candidate's configuration.
+    Only term and log are compared. The candidate's configuration decides whose votes count.
     """
     if term < state.current_term:
         return "stale-term"
@@ -116,10 +116,10 @@ def _count_refusal(state: RaftState, source: str, reason: str) -> None:
 
 
 def handle_pre_vote(state: RaftState, source: str, message: PreVote) -> None:
-    """Answer without changing anything here: a granted pre-vote raises no term."""
+    """Answer a pre-vote. This changes neither the term nor the vote of this node."""
     configuration = state.committed_configuration()
     if source in configuration.retired and source not in configuration.members:
-        reason = "removed"  # For good: ids cannot be reused. It need not go on asking.
+        reason = "removed"  # Removal is permanent, so the sender can stop campaigning.
     elif state.has_live_leader() and source != state.leader:
         reason = "leader-alive"
     elif message.term == state.current_term and state.voted_for not in ("", source):
@@ -131,7 +131,7 @@ def handle_pre_vote(state: RaftState, source: str, message: PreVote) -> None:
 
 def handle_pre_vote_response(state: RaftState, source: str, message: PreVoteResponse) -> None:
     if state.role is not Role.PRE_CANDIDATE or message.round != state.pre_vote_round:
-        return  # Not even its term: a late refusal must not take a node away from its leader.
+        return  # Ignore a stale response, including its term, which could detach this node from a live leader.
     _count_refusal(state, source, message.reason)
     if message.reason == "removed":
         state.removed = True
@@ -173,14 +173,14 @@ def handle_request_vote_response(state: RaftState, source: str, message: Request
         return
     if state.role is not Role.CANDIDATE or message.term != state.current_term:
         return
-    # The first answer of a voter stands; a duplicate or a contradiction changes nothing.
+    # Only a voter's first response counts.
     state.votes.setdefault(source, message.granted)
     _count_votes(state)
 
 
 def handle_timeout_now(state: RaftState, source: str, message: TimeoutNow) -> None:
-    """The leader hands over: campaign at once, without pre-vote, and say so (thesis section 3.10)."""
+    """Campaign immediately for a leadership transfer, skipping the pre-vote (thesis section 3.10)."""
     if message.term != state.current_term or source != state.leader or state.role is not Role.FOLLOWER:
-        return  # Late: that leadership has ended, or this node has done something else since.
+        return  # The message is stale: the term, the leader or this node's role has changed.
     if state.is_voter and not state.removed and not state.disk_is_stalled():
         campaign(state, transfer=True)

@@ -1,7 +1,7 @@
 """What the log holds: entries, and the durable pair of term and vote.
 
-Named tuples rather than dataclasses: they are immutable, cheap to make by the hundred, and
-encode as arrays without a translation step (the payload is opaque bytes on the whole path).
+These are named tuples, because those are immutable, cheap to create, and encode directly as arrays. Payloads are opaque
+bytes throughout.
 """
 
 from __future__ import annotations
@@ -40,10 +40,9 @@ class EntryKind(IntEnum):
 class Entry(NamedTuple):
     """One log entry.
 
-    ``index`` and ``term`` are the Raft thesis's. ``time_ns`` is cluster time in nanoseconds since
-    the Unix epoch: stamped by the leader that appended the entry and never lower than in the entry
-    before it. No apply reads a clock. ``kind`` is an :class:`EntryKind` kept as a plain integer, so
-    that an unknown one survives decoding and is refused where it would be applied.
+    ``time_ns`` is cluster time in nanoseconds since the Unix epoch. The leader sets it, never lower than in the
+    previous entry, so that applying an entry needs no clock. ``kind`` is an :class:`EntryKind` stored as a plain
+    integer, so that an unknown kind can be decoded and is rejected only when it is applied.
     """
 
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
@@ -64,10 +63,10 @@ class HardState(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """What a snapshot holds, without the contents (thesis figure 5.3): the state after ``last_index``.
+    """The *label* of a snapshot: the metadata of the state after ``last_index`` (thesis figure 5.3).
 
-    The label is of exactly one applied index: its term, its cluster time and the configuration in
-    force there. Two snapshots with the same label and checksum hold the same bytes.
+    Term, cluster time and configuration are all as of that index. Two snapshots with the same label and checksum hold
+    the same bytes.
     """
 
     last_index: int
@@ -75,9 +74,9 @@ class Snapshot(NamedTuple):
     last_time_ns: int
     """Cluster time at ``last_index``, nanoseconds since the Unix epoch."""
     configuration: Configuration
-    """The newest one at or below ``last_index``."""
+    """The newest configuration at or below ``last_index``."""
     configuration_index: int
-    """Where in the log it stood; 0 for the one the cluster began with."""
+    """The log index of that configuration; 0 for the initial one."""
     size_bytes: int = 0
     checksum: int = 0
     """CRC-32C of the contents."""

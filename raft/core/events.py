@@ -26,11 +26,11 @@ class Transition(StrEnum):
     """How a change of several voters leaves the joint configuration it needs."""
 
     AUTO = "auto"
-    """Without a joint configuration where one voter changes, else as IMPLICIT."""
+    """A single change is made directly. Several changes are made as with IMPLICIT."""
     IMPLICIT = "implicit"
     """Through a joint configuration, which the leader leaves automatically."""
     EXPLICIT = "explicit"
-    """Through a joint configuration, which is left when that is asked for."""
+    """Through a joint configuration, which stays until the caller asks to leave it."""
 
 
 # -- events ---------------------------------------------------------------------------------------
@@ -49,7 +49,7 @@ class Receive(NamedTuple):
 
 
 class Propose(NamedTuple):
-    """Append these to the log, if this node leads. ``proposals`` are (entry kind, data) pairs."""
+    """Append entries if this node is the leader. ``proposals`` are (entry kind, data) pairs."""
 
     now: int
     time_ns: int
@@ -57,7 +57,8 @@ class Propose(NamedTuple):
     larger of this and the time of the entry before them."""
     proposals: list[tuple[int, bytes]]
     internal: bool = False
-    """Made by the leader itself, to finish what is in the log already: never refused as BUSY."""
+    """The leader's own proposal, which completes work already in the log. Exempt from the limit on uncommitted
+    bytes."""
 
 
 class Durable(NamedTuple):
@@ -75,7 +76,7 @@ class Unreachable(NamedTuple):
 
 
 class PeerDown(NamedTuple):
-    """No connection with a peer is left, and its host refuses a new one."""
+    """All connections to a peer are closed, and its host refuses new ones."""
 
     now: int
     peer: str
@@ -104,7 +105,7 @@ class StorageFailed(NamedTuple):
 class ChangeConfiguration(NamedTuple):
     """Change the members of the cluster (thesis chapter 4). Answered in ``Effects.proposed``.
 
-    No changes at all ask for the joint configuration to be left.
+    An empty list of changes means: leave the joint configuration.
     """
 
     now: int
@@ -116,8 +117,8 @@ class ChangeConfiguration(NamedTuple):
 
 
 class TransferLeadership(NamedTuple):
-    """Hand leadership to ``target``, or to whoever has the longest log where it is empty
-    (thesis section 3.10). Answered in ``Effects.transfer``."""
+    """Transfer leadership to ``target``, or to the most up-to-date voter if ``target`` is empty (thesis section
+    3.10). Answered in ``Effects.transfer``."""
 
     now: int
     target: str = ""
@@ -126,8 +127,8 @@ class TransferLeadership(NamedTuple):
 class Read(NamedTuple):
     """Ask for the index at which linearizable reads may be answered (thesis section 6.4).
 
-    ``request_ids`` are the caller's, never used twice; each is answered once in ``Effects.reads``, or
-    not at all if it takes too long: the caller has a deadline of its own.
+    The caller chooses unique ``request_ids``. Each is answered at most once in ``Effects.reads``. An answer may never
+    come, so the caller needs its own deadline.
     """
 
     now: int
@@ -137,7 +138,7 @@ class Read(NamedTuple):
 
 
 class SnapshotTaken(NamedTuple):
-    """What ``Effects.take_snapshot`` asked for is durable."""
+    """The snapshot requested by ``Effects.take_snapshot`` is durable."""
 
     now: int
     snapshot: Snapshot
@@ -150,7 +151,7 @@ class SnapshotNotTaken(NamedTuple):
 
 
 class TakeSnapshot(NamedTuple):
-    """Ask for a snapshot of what is applied, although no limit is reached. Ignored if none can be taken now."""
+    """Request a snapshot even though no threshold is reached. Ignored if none can be taken now."""
 
     now: int
 
@@ -183,7 +184,7 @@ class EntriesRead(NamedTuple):
 
 
 class ChunkStored(NamedTuple):
-    """``offset`` bytes of the snapshot under way are stored."""
+    """The first ``offset`` bytes of the incoming snapshot are stored."""
 
     now: int
     snapshot: Snapshot
@@ -191,7 +192,7 @@ class ChunkStored(NamedTuple):
 
 
 class SnapshotReceived(NamedTuple):
-    """All of a snapshot under way is stored, verified and durable."""
+    """The incoming snapshot is complete, verified and durable."""
 
     now: int
     snapshot: Snapshot
@@ -248,8 +249,7 @@ class Persist(NamedTuple):
     reset: Snapshot | None = None
     """Delete all entries and continue after this durable snapshot (thesis chapter 5)."""
     compact_to: int = 0
-    """Entries up to this index are no longer needed, because a durable snapshot holds what they did. They
-    may stay for a while; 0 for none."""
+    """A durable snapshot covers the entries up to this index, so the store may delete them; 0 for none."""
 
 
 class Send(NamedTuple):
@@ -271,20 +271,23 @@ class ReadChunk(NamedTuple):
 
 
 class ReadEntries(NamedTuple):
-    """Read entries from ``start`` to ``end`` at the most, as many as fit ``bytes_max`` payload bytes but at least
-    one, and answer with :class:`EntriesRead`. They are durable and committed: nothing changes them any more."""
+    """Read entries from ``start`` to at most ``end`` from disk, and answer with :class:`EntriesRead`.
+
+    Read up to ``bytes_max`` of payload, but at least one entry. The entries are durable and committed, so they cannot
+    change.
+    """
 
     to: str
     """The follower that lacks them."""
     term: int
-    """Of the leader that asks."""
+    """The term of the leader that requests them."""
     start: int
     end: int
     bytes_max: int
 
 
 class StoreChunk(NamedTuple):
-    """Store a part of a snapshot that is being received; the first one, at offset 0, begins it anew.
+    """Store a chunk of an incoming snapshot. A chunk at offset 0 starts over.
 
     Answered with :class:`ChunkStored`, and after the ``last`` one with :class:`SnapshotReceived`, or
     else with :class:`SnapshotUnusable`.
@@ -304,7 +307,7 @@ class ReadReady(NamedTuple):
 
 
 class ReadRefused(NamedTuple):
-    """Certainly not answered: ``code`` is ``NOT_LEADER``, as nobody is known to lead."""
+    """The read was not served. ``code`` is ``NOT_LEADER``, and ``leader`` is the leader if one is known."""
 
     request_id: int
     code: str
@@ -323,7 +326,8 @@ class LostEntries(NamedTuple):
 
 
 class TransferBegun(NamedTuple):
-    """No proposals of clients are taken until the transfer has ended. ``deadline`` is monotonic nanoseconds."""
+    """A transfer has begun, and client proposals are refused until it ends. ``deadline`` is in monotonic
+    nanoseconds."""
 
     target: str
     deadline: int
@@ -337,8 +341,7 @@ class TransferEnded(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """A :class:`Propose` was appended: its proposals have the indexes from ``first_index`` on. Of a
-    :class:`ChangeConfiguration`, the index of the configuration that was appended."""
+    """The entries of a :class:`Propose` or :class:`ChangeConfiguration` were appended, starting at ``first_index``."""
 
     first_index: int
     term: int
@@ -353,7 +356,7 @@ class Refused(NamedTuple):
     leader: str
     """The leader this node follows, or the empty string."""
     detail: str = ""
-    """Why, as a sentence, where the code alone does not say it."""
+    """An explanation, if the code alone is not enough."""
 
 
 class RoleChange(NamedTuple):
@@ -368,8 +371,8 @@ class RoleChange(NamedTuple):
 class Effects:
     """What one step asks its caller to do.
 
-    The caller queues ``persist``, sends the messages, then applies entries up to ``apply_to``. Those in memory stay
-    there until the next step; the others must be read from disk.
+    The caller queues ``persist``, sends the messages, then applies entries up to ``apply_to``. Entries that are in
+    memory stay there until the next step; older ones must be read from disk.
     """
 
     persist: list[Persist] = field(default_factory=list)
@@ -381,8 +384,7 @@ class Effects:
     restore: Snapshot | None = None
     """Replace the state machine's state by this snapshot's, before anything is applied."""
     take_snapshot: Snapshot | None = None
-    """Take a snapshot of the state as it is after ``apply_to`` (or, without, as it is now), and answer
-    with this label, its size and checksum filled in."""
+    """Take a snapshot after applying up to ``apply_to``. Answer with this label, with size and checksum filled in."""
     chunks: list[ReadChunk] = field(default_factory=list)
     read_entries: list[ReadEntries] = field(default_factory=list)
     store_chunks: list[StoreChunk] = field(default_factory=list)

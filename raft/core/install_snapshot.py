@@ -25,7 +25,7 @@ from .waiting import Incoming
 
 
 def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
-    """Begin to send the newest snapshot, which holds everything that is gone from the log."""
+    """Start sending the newest snapshot, which covers all compacted entries."""
     snapshot = state.snapshot
     if snapshot is None or snapshot.last_index < state.log.previous_index:
         raise AssertionError(f"entries up to {state.log.previous_index} are gone, the newest snapshot is {snapshot}")
@@ -34,7 +34,7 @@ def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
 
 
 def send_chunk(state: RaftState, peer: str, progress: Progress) -> None:
-    """Ask for the next part to be read and sent, unless one is on its way."""
+    """Ask the caller to read and send the next chunk, unless one is in flight and has not timed out."""
     snapshot = progress.snapshot
     assert snapshot is not None
     if progress.chunk_sent_at and state.now - progress.chunk_sent_at < state.options.chunk_timeout:
@@ -86,7 +86,7 @@ def handle_install_snapshot(state: RaftState, source: str, message: InstallSnaps
     heard_from_leader(state)
     if snapshot.last_index <= state.commit_index:
         if state.incoming is not None and state.incoming.snapshot.last_index <= state.commit_index:
-            state.incoming = None  # What was left of it is needed no more. Another one may be on its way.
+            state.incoming = None  # The partly received snapshot is obsolete too.
         _answer_installed(state, source, snapshot, message.sent_at)
         return
     incoming = state.incoming
@@ -132,7 +132,7 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
     if known is not None and snapshot.last_index <= known.last_index:
         pass
     elif state.log.matches(snapshot.last_index, snapshot.last_term):
-        # The log has what the snapshot holds, and maybe more, which stays (figure 5.3, step 6).
+        # The log already contains the snapshot's last entry, so keep the log (figure 5.3, step 6).
         state.snapshot = snapshot
         state.rebase_configurations(snapshot)
         if state.role is not Role.LEADER:  # A leader advances its commit index only by counting.
@@ -156,7 +156,7 @@ def _answer(state: RaftState, to: str, snapshot: Snapshot, offset: int, sent_at:
 
 
 def _answer_installed(state: RaftState, to: str, snapshot: Snapshot, sent_at: int) -> None:
-    """Everything up to it is committed here; said once all of that is durable."""
+    """Acknowledge the whole snapshot, once everything up to its last index is durable on this node."""
     after = 0 if state.durable_index >= snapshot.last_index else state.write_sequence
     state.send(
         to,

@@ -1,8 +1,7 @@
-"""What must hold of one core at any time, and what one step may change.
+"""Invariants of a single Raft node's state, and rules for what one step may change.
 
-Both run after every step in tests and simulation, never in a server. What takes more than one node
-to see (election safety, log matching, leader completeness, state machine safety) is checked by the
-simulator, which sees all of them.
+They are checked after every step in tests and simulation, never in a server. The simulator checks the properties that
+span nodes: election safety, log matching, leader completeness and state machine safety.
 """
 
 from __future__ import annotations
@@ -118,7 +117,7 @@ def check(state: RaftState) -> None:
 
 
 def _check_snapshot(state: RaftState) -> None:
-    """What is gone from the log is in a snapshot and applied; the configuration in force is the newest one."""
+    """Compacted entries must be applied and covered by a snapshot, and the configuration must match the log."""
     held = 0 if state.snapshot is None else state.snapshot.last_index
     if state.log.previous_index > min(held, state.apply_reported):
         raise AssertionError(
@@ -142,7 +141,7 @@ def _check_writes(state: RaftState) -> None:
         if write.last_index > state.log.last_index:
             raise AssertionError(f"write {write.sequence} covers {write.last_index}, past the log's end")
         previous, covered = write.sequence, max(covered, write.last_index)
-    # Every entry is durable or on its way: otherwise it would never be acknowledged.
+    # Every entry must be durable or in a pending write. Otherwise it would never be acknowledged.
     if not state.failed and covered != state.log.last_index:
         raise AssertionError(f"writes cover the log to {covered} of {state.log.last_index}")
     if state.hard_state_sequence > state.write_sequence:
@@ -224,7 +223,7 @@ def _check_renewing(before: Summary, state: RaftState, event: Event) -> None:
     if state.role is Role.LEADER:
         contact = state.quorum_contact
     elif isinstance(event, Receive):
-        return  # The last words of a leader that is removed: the contact may have come with the message.
+        return  # A removed leader sends final heartbeats as it steps down; this message may have renewed its quorum.
     else:
         contact = before.quorum_contact
     if state.options.check_quorum and state.now - min(contact, state.now) >= state.options.election_timeout:
@@ -273,7 +272,7 @@ def _check_persist(before: Summary, state: RaftState, persist: Persist) -> None:
                              f"{before.commit_index}")  # fmt: skip
     end = persist.truncate_from - 1 if persist.truncate_from else before.last_index
     if persist.reset is not None:
-        repairs = persist.sequence == before.write_sequence  # Dropped at the start, before any step.
+        repairs = persist.sequence == before.write_sequence  # The constructor reset the log, before any step.
         drops_committed = persist.reset.last_index <= before.commit_index and not repairs
         if drops_committed or persist.reset != state.snapshot:
             raise AssertionError(f"the log was dropped for {persist.reset}, committed to {before.commit_index}")
@@ -311,14 +310,14 @@ def _check_commit(before: Summary, state: RaftState, event: Event) -> None:
 
 
 def _check_counted(before: Summary, state: RaftState) -> None:
-    """A leader commits what a quorum of the configuration in force has, of its own term."""
+    """A leader may commit only an entry of its own term that a quorum of the current configuration holds."""
     commit_index = state.commit_index
     if state.log.term_at(commit_index) != state.current_term:
         raise AssertionError(f"committed {commit_index}, an entry of another term, by counting")
     if state.role is not Role.LEADER:
         if before.configuration.is_voter(state.node_id):
             raise AssertionError(f"committed {commit_index} and stopped leading, though still a voter")
-        return  # Removed by what it has committed; who held it is no longer known here.
+        return  # The leader committed its own removal and dropped its progress, so replicas cannot be counted.
     holders = {peer for peer, progress in state.progress.items() if progress.match_index >= commit_index}
     if state.durable_index >= commit_index:
         holders.add(state.node_id)

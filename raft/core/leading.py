@@ -24,7 +24,7 @@ def leader_tick(state: RaftState) -> None:
             drop_removed_peers(state)
         for peer, progress in state.progress.items():
             if state.now - progress.sent_at >= interval // 2:
-                # It is the probe, too: a follower that is away costs heartbeats, not entries.
+                # The heartbeat doubles as the probe, so an unreachable follower is not sent entries.
                 progress.probe_sent = True
                 send_heartbeat(state, peer, progress)
             if progress.state is ProgressState.SNAPSHOT:
@@ -37,7 +37,7 @@ def leader_tick(state: RaftState) -> None:
 
 
 def _owes_commit_notice(state: RaftState, progress: Progress) -> bool:
-    """An idle follower that has not been told the newest commit index it could act on."""
+    """Whether the follower is idle and has not been sent the newest commit index that it could apply."""
     return (
         progress.state is ProgressState.REPLICATE
         and not progress.in_flight

@@ -38,7 +38,8 @@ class LevelUnsupported(HandshakeRefused):
 
 
 def check_supported(level: int, needs: str, what: str) -> None:
-    """Raises :class:`LevelUnsupported` if ``what`` has a later level, which ``needs`` that version."""
+    """Raise :class:`LevelUnsupported` if ``level`` is too new. ``what`` has that level and ``needs`` is the version
+    to install."""
     if level > SUPPORTED_LEVEL:
         raise LevelUnsupported(
             f"{what} has feature level {level}, which needs fencepost {needs} or later; "
@@ -67,7 +68,7 @@ class KnownLevels:
         self.check(peer)
 
     def check(self, peer: str) -> None:
-        """The same, by the peer's latest handshake, if there was one."""
+        """Raise :class:`LevelUnsupported` if the peer's latest handshake shows that it is too old for this cluster."""
         if peer in self.peers and (supported := self.peers[peer].supported) < self.level:
             needs = FIRST_VERSIONS[self.level]
             raise LevelUnsupported(

@@ -30,12 +30,12 @@ class OlderEntries(NamedTuple):
     terms: list[tuple[int, int]]
     """(first index, term) of every run of entries of one term, oldest first."""
     configurations: list[Entry]
-    """Those of them that hold a configuration."""
+    """The configuration entries among them."""
     sizes: list[tuple[int, int]]
-    """(last index, payload bytes) of groups of them, oldest first."""
+    """(last index, payload bytes) for consecutive groups of entries, oldest first."""
 
     def bytes_after(self, index: int) -> int:
-        """Payload bytes behind ``index``, or a little more: a group counts as a whole."""
+        """The payload bytes after ``index``, rounded up to whole groups."""
         return sum([size for last, size in self.sizes if last > index])
 
 
@@ -50,15 +50,15 @@ class RaftLog:
         previous_time_ns: int = 0,
         older: OlderEntries | None = None,
     ) -> None:
-        """``entries`` follow ``older`` where there are any, else ``previous_index``."""
+        """``entries`` follow ``older`` if it is given, and ``previous_index`` otherwise."""
         self._entries = entries
         self._bytes = sum([len(entry.data) for entry in entries])
         """Payload bytes in memory."""
         self._previous_index = previous_index
         self._runs = [(previous_index, previous_term)]
-        """(first index, term) of every run of entries of one term before the window, the previous one first."""
+        """(first index, term) of each run of equal terms before the window, starting at ``previous_index``."""
         self._shed_index = previous_index
-        """The index before the window, and the time of the entry there."""
+        """The last index before the in-memory window. ``_shed_time_ns`` is that entry's time."""
         self._shed_time_ns = previous_time_ns
         if older is not None and older.last_index > previous_index:
             self._runs += [(index, term) for index, term in older.terms if term > previous_term]
@@ -135,8 +135,11 @@ class RaftLog:
         return self._entries[start - self._shed_index - 1 : max(end - self._shed_index, 0)]
 
     def slice_bytes(self, start: int, bytes_max: int) -> tuple[list[Entry], int]:
-        """Entries from ``start`` on, which is in the window, whose payloads together fit ``bytes_max``, and how
-        long those are; at least one if there is one, and :data:`ENTRIES_PER_MESSAGE_MAX` at the most."""
+        """Entries from ``start``, which must be in the window, and the total size of their payloads.
+
+        The result is limited by ``bytes_max`` and :data:`ENTRIES_PER_MESSAGE_MAX`, but includes the first entry even if
+        that is too large.
+        """
         offset = start - self._shed_index - 1
         entries = self._entries
         total = 0
@@ -149,7 +152,7 @@ class RaftLog:
         return entries[offset : end + 1], total
 
     def older(self, configurations: list[Entry], sizes: list[tuple[int, int]]) -> OlderEntries | None:
-        """What is known of the entries before the window, with what only their reader knows; None without any."""
+        """Summarize the entries before the window; None if there are none. Recovery supplies the two lists."""
         if self._shed_index == self._previous_index:
             return None
         return OlderEntries(self._shed_index, self._shed_time_ns, self._runs[1:], configurations, sizes)
@@ -189,7 +192,7 @@ class RaftLog:
         gone = self._entries[:count]
         del self._entries[:count]
         self._bytes = bytes_left
-        # Terms never fall along a log: where the last one has not risen, none has.
+        # Terms never decrease, so a new run exists only if the last evicted entry has a new term.
         if gone[-1].term != self._runs[-1][1]:
             term = self._runs[-1][1]
             for entry in gone:
@@ -200,7 +203,7 @@ class RaftLog:
         return gone
 
     def compact_to(self, index: int) -> None:
-        """Delete the entries up to ``index``, which stays known as the previous one (section 5.1)."""
+        """Delete the entries up to ``index``, which becomes ``previous_index`` (section 5.1)."""
         if index <= self._previous_index:
             return
         inside = index - self._shed_index
@@ -229,7 +232,7 @@ class RaftLog:
         may be skipped without asking.
         """
         low, high = self._previous_index, min(index, self.last_index)
-        while low < high:  # Terms never fall along a log: halve, whatever a peer claims.
+        while low < high:  # Binary search, since terms never decrease along a log.
             middle = (low + high + 1) // 2
             if self.term_at(middle) > term:
                 high = middle - 1

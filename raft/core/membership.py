@@ -29,7 +29,7 @@ from .transfer import transfer_before_removal
 
 
 def handle_change_configuration(state: RaftState, event: ChangeConfiguration) -> None:
-    """Append the configuration that the changes lead to, or say why not before an index is used."""
+    """Append the configuration that results from the changes, or refuse without appending anything."""
     if state.role is not Role.LEADER:
         state.out.proposed = Refused("NOT_LEADER", state.leader)
         return
@@ -112,12 +112,12 @@ def _append_configuration(state: RaftState, configuration: Configuration) -> Non
     state.uncommitted.append((index, len(data)))
     state.uncommitted_bytes += len(data)
     _follow_members(state)
-    if not state.lost_quorum():  # Those who are left as voters may have been silent (unchecked changes).
+    if not state.lost_quorum():  # After an unchecked change, the new voters may be unreachable.
         broadcast_append(state)
 
 
 def _follow_members(state: RaftState) -> None:
-    """Replicate to new members from now on, and to old ones until they have heard that they are out."""
+    """Start replicating to new members. Removed members keep receiving entries until they learn of their removal."""
     index = state.configuration_index
     for peer in state.peers:
         if peer not in state.progress:
@@ -140,14 +140,14 @@ def configuration_committed(state: RaftState) -> None:
             _append_configuration(state, leave_joint(configuration))
     elif state.options.step_down_on_removal and not state.is_voter:
         for peer, progress in state.progress.items():
-            send_heartbeat(state, peer, progress)  # The others hear first that the change is committed.
+            send_heartbeat(state, peer, progress)  # Announce the commit before stepping down.
         if state.options.hand_on_removal:
             transfer_before_removal(state)
         state.become_follower(state.current_term, "", "removed from the configuration")
 
 
 def drop_removed_peers(state: RaftState) -> None:
-    """Forget removed members that have been told, or that have long been away."""
+    """Stop replicating to removed members that know of their removal or have long been unreachable."""
     for peer, index in list(state.departing.items()):
         progress = state.progress[peer]
         if state.commit_index < index:

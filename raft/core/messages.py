@@ -12,7 +12,7 @@ from .entry import Entry, Snapshot
 
 
 class PreVote(NamedTuple):
-    """Would you vote for me in ``term``? Asked before a term is spent (thesis section 9.6)."""
+    """Asks whether the receiver would vote for the sender, before any term is incremented (thesis section 9.6)."""
 
     term: int
     """The term the sender would campaign in: its current term plus one."""
@@ -28,7 +28,7 @@ class PreVoteResponse(NamedTuple):
     granted: bool
     round: int
     reason: str
-    """Why not, in one word for metrics; empty when granted."""
+    """The reason for a refusal, as a metric label; empty if granted."""
 
 
 class RequestVote(NamedTuple):
@@ -53,8 +53,8 @@ class AppendEntries(NamedTuple):
     prev_log_term: int
     leader_commit: int
     sent_at: int
-    """The leader's monotonic clock when it sent this, nanoseconds. The answer echoes it, so that
-    a leader judges how recently a quorum followed it by when it *asked* (lease rule, section 6.4.1)."""
+    """The leader's monotonic time of sending, in nanoseconds. The response echoes it, because the leader's lease
+    must be measured from when the request was sent (section 6.4.1)."""
     entries: list[Entry]
 
 
@@ -76,12 +76,12 @@ class AppendEntriesResponse(NamedTuple):
 
 
 class InstallSnapshot(NamedTuple):
-    """A part of a snapshot for a follower that lacks entries which are gone here (thesis figure 5.3)."""
+    """A chunk of a snapshot, for a follower that needs entries the leader has compacted (thesis figure 5.3)."""
 
     term: int
     snapshot: Snapshot
     offset: int
-    """Where in the contents ``data`` begins, bytes. Parts come in order, one at a time."""
+    """The byte offset of ``data`` in the contents. Chunks are sent in order, one at a time."""
     data: bytes
     sent_at: int
     """As in :class:`AppendEntries`."""
@@ -92,7 +92,7 @@ class InstallSnapshotResponse(NamedTuple):
     last_index: int
     """``Snapshot.last_index`` of the snapshot that this is about."""
     offset: int
-    """How many bytes of it are stored here: where the next part has to begin."""
+    """How many bytes the follower has stored, and so the offset of the next chunk."""
     installed: bool
     """The whole snapshot is in place and durable: the logs match up to ``last_index``."""
     sent_at: int
@@ -131,7 +131,7 @@ class MachineDigest(NamedTuple):
 
 
 class StateDigest(NamedTuple):
-    """The sender's state after ``index``. Nodes compare what they have; the core never sees one."""
+    """Digests of the sender's state after ``index``, which nodes compare to detect divergence. Not for the core."""
 
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
     machines: list[MachineDigest]

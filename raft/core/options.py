@@ -22,37 +22,37 @@ class Options:
     """At this interval the leader sends heartbeats to followers that it has sent nothing for half of it, so the longest
     gap is 1.5 intervals."""
     stall_bound: int = SECOND
-    """A leader whose oldest write has been pending for longer than this gives up."""
+    """A leader steps down if its oldest write has been pending for longer than this."""
     transfer_timeout: int = SECOND
     """A slower leadership transfer is abandoned."""
     chunk_timeout: int = SECOND
-    """A part of a snapshot that is not answered for this long is sent again."""
+    """A snapshot chunk is sent again if it is not acknowledged within this time."""
     commit_notice_delay: int = 10 * MILLISECOND
     """An idle follower hears of a new commit index after at most this long."""
     append_bytes_max: int = 1 << 20
     """Payload bytes in one AppendEntries; one entry is always allowed."""
     in_flight_max: int = 64
-    """AppendEntries with entries on their way to one follower."""
+    """The maximum number of non-empty AppendEntries in flight to one follower."""
     in_flight_bytes_max: int = 16 << 20
-    """Payload bytes on their way to one follower; one message is always allowed."""
+    """The maximum payload bytes in flight to one follower; one message is always allowed."""
     uncommitted_bytes_max: int = 64 << 20
-    """Payload bytes appended and not yet committed; more is refused as BUSY before an index is used."""
+    """The limit on uncommitted payload bytes. Beyond it, proposals are refused as BUSY."""
     entry_bytes_max: int = 16 << 20
-    """Payload bytes of one entry; a larger one is refused as TOO_LARGE before an index is used."""
+    """The maximum payload of one entry. A larger one is refused as TOO_LARGE."""
     snapshot_entries: int = 0
-    """A snapshot is wanted once this many entries were applied since the last one; 0 for never by count."""
+    """Take a snapshot after this many entries have been applied since the last one; 0 disables this trigger."""
     snapshot_bytes: int = 0
-    """The same in payload bytes: a log of few large entries fills a disk as well. 0 for never."""
+    """Take a snapshot after this many payload bytes have been applied; 0 disables this trigger."""
     retained_entries: int = 1000
-    """Entries kept in front of the newest snapshot, so that a follower that is a little behind needs none."""
+    """How many entries before the newest snapshot are kept, so that a slightly lagging follower needs no snapshot."""
     retained_bytes: int = 0
     """Limits the retained entries by payload bytes, since large ones could far exceed ``snapshot_bytes``. 0 for no
     limit."""
     window_entries: int = 0
-    """Entries kept in memory beyond those that are not yet durable, committed and applied; what is older is
-    read back from the disk. 0 for all."""
+    """How many entries are kept in memory; 0 for all. Older ones are read back from disk. Entries that are not yet
+    durable, committed and applied always stay."""
     window_bytes: int = 0
-    """The same in payload bytes; 0 for no bound."""
+    """The limit on entries kept in memory, in payload bytes; 0 for no limit."""
     chunk_bytes: int = 256 << 10
     """Snapshot bytes per InstallSnapshot message."""
     promotion_lag_max: int = 1000
@@ -62,13 +62,13 @@ class Options:
     step_down_on_removal: bool = True
     """A leader steps down once a configuration in which it is not a voter commits (thesis section 4.2.2)."""
     hand_on_removal: bool = True
-    """It then tells another voter to campaign immediately (section 3.10)."""
+    """A leader that steps down after its removal tells another voter to campaign immediately (section 3.10)."""
     lease_reads: bool = False
-    """Allow reads from the leader's lease without asking a quorum (section 6.4.1). They are as safe as
-    ``clock_drift_ppm`` is true of every node's monotonic clock, and a node keeps its vote to itself
-    for an election timeout after it was started."""
+    """Serve reads from the leader's lease without asking a quorum (section 6.4.1). This is safe only if every node's
+    monotonic clock stays within ``clock_drift_ppm``. With it, a node refuses to vote for one election timeout after
+    it starts."""
     clock_drift_ppm: int = 10_000
-    """By how much two nodes' monotonic clocks may differ in rate, parts of a million."""
+    """The maximum difference in rate between two nodes' monotonic clocks, in parts per million."""
 
     def __post_init__(self) -> None:
         if self.heartbeat_interval <= 0:

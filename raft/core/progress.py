@@ -25,7 +25,7 @@ class Progress:
     """When the newest message that this follower has answered was *sent*, nanoseconds."""
     match_index: int = 0
     matched_at: int = 0
-    """When that became known, nanoseconds."""
+    """When ``match_index`` last advanced, nanoseconds."""
     lost_index: int = 0
     """``match_index`` before the follower was found to have lost entries; otherwise 0."""
     loss_probe: tuple[int, int] = (0, 0)
@@ -36,9 +36,9 @@ class Progress:
     """(last index, payload bytes) of every message with entries that is not yet answered."""
     in_flight_bytes: int = 0
     reading: bool = False
-    """Entries for it are being read from the disk: one reading at a time."""
+    """Whether entries for this follower are being read from disk. Only one read runs at a time."""
     heard: bool = False
-    """It has answered something in this term."""
+    """Whether the follower has responded in this term."""
     promise: int = 0
     """``AppendEntriesResponse.promise`` of its newest answer; 0 before there is one."""
     sent_at: int = 0
@@ -46,17 +46,17 @@ class Progress:
     commit_sent: int = 0
     """The highest commit index it has been told."""
     snapshot: Snapshot | None = None
-    """What it is being sent, in SNAPSHOT."""
+    """The snapshot being sent, in the SNAPSHOT state."""
     snapshot_offset: int = 0
-    """How much of it the follower has, bytes."""
+    """How many bytes of that snapshot the follower has stored."""
     snapshot_furthest: int = 0
     """The highest offset reached. A corrupt transfer restarts from 0."""
     snapshot_moved_at: int = 0
     """When ``snapshot_furthest`` last advanced, nanoseconds."""
     chunk_sent_at: int = 0
-    """When the part that is not yet answered was asked for, nanoseconds; 0 if there is none."""
+    """When the unacknowledged chunk was last sent, nanoseconds; 0 if there is none."""
     chunk_first_at: int = 0
-    """When it was asked for the first time."""
+    """When that chunk was first sent."""
 
     def become_probe(self) -> None:
         """Whatever was in flight may be lost: start again after the last known match."""
@@ -88,13 +88,13 @@ class Progress:
         self.chunk_sent_at = self.chunk_first_at = 0
 
     def sent(self, last_index: int, size: int) -> None:
-        """A message with entries up to ``last_index`` is on its way, in REPLICATE."""
+        """Record that entries up to ``last_index`` were sent, in the REPLICATE state."""
         self.in_flight.append((last_index, size))
         self.in_flight_bytes += size
         self.next_index = last_index + 1
 
     def acknowledged(self, match_index: int) -> bool:
-        """The follower holds everything up to ``match_index``. Returns whether that is news."""
+        """Record that the follower matches up to ``match_index``. Returns whether its match index advanced."""
         in_flight = self.in_flight
         while in_flight and in_flight[0][0] <= match_index:
             self.in_flight_bytes -= in_flight.popleft()[1]
@@ -104,7 +104,7 @@ class Progress:
             self.match_index = match_index
         if self.snapshot is not None:
             if match_index < self.snapshot.last_index:
-                return news  # An answer to what was sent before; the snapshot is still needed.
+                return news  # This responds to an earlier message; the snapshot is still needed.
             self._leave()
         if self.next_index <= match_index:
             self.next_index = match_index + 1
@@ -112,7 +112,7 @@ class Progress:
         return news
 
     def note_probe(self, index: int, now: int) -> None:
-        """Record a message with ``prev_log_index == index``."""
+        """Remember a message with ``prev_log_index == index`` if its rejection would prove a loss of entries."""
         if index == (self.lost_index or self.match_index) and now > self.matched_at:
             self.loss_probe = (index, now)
 
@@ -134,9 +134,9 @@ class Progress:
         return True
 
     def still_missing(self, match_index: int, previous_index: int) -> bool:
-        """Whether the follower, which says that it matches up to there, still lacks something that it had lost."""
+        """Whether the follower still lacks entries that it once acknowledged. Clears ``lost_index`` if not."""
         if match_index >= self.lost_index or self.lost_index < previous_index:
-            self.lost_index = 0  # It has it all, or is to get a snapshot which does.
+            self.lost_index = 0  # It has the entries again, or will get a snapshot that covers them.
         return self.lost_index > 0
 
     def refused(self, rejected: int, may_match: int) -> bool:

@@ -1,7 +1,7 @@
 """Majority arithmetic: what a set of voters has agreed on.
 
-In a joint configuration everything needs a majority of the old voters and one of the new (thesis
-section 4.3): a value is reached by both, an election is won in both and lost in either.
+A joint configuration needs a majority of both the old and the new voters (thesis section 4.3). An election is therefore
+lost as soon as it is lost in either group.
 """
 
 from __future__ import annotations
@@ -59,8 +59,7 @@ def vote_result(configuration: Configuration, votes: Mapping[str, bool]) -> Vote
 
 
 def quorum_value(configuration: Configuration, values: Mapping[str, int]) -> int:
-    """The largest value that a quorum has reached: of match indexes, the index that a quorum holds; of
-    contact times, the time since which a quorum has been in contact."""
+    """The largest value that a quorum has reached, such as a match index or a time of last contact."""
     value = majority_value(configuration.voters, values)
     if configuration.outgoing:
         value = min(value, majority_value(configuration.outgoing, values))

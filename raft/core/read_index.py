@@ -40,7 +40,7 @@ def lease_allows_reads(state: RaftState) -> bool:
 
 
 def _take(state: RaftState, source: str, batch: int, request_ids: list[int]) -> None:
-    # Later than everything that was sent before: only answers to what is sent from here on count.
+    # Advance the clock by 1 ns, so that only responses to messages sent after this read can confirm it.
     state.now += 1
     read_index = state.commit_index if state.commit_index >= state.term_start_index else 0
     state.pending_reads.append(PendingRead(state.now, source, batch, request_ids, read_index))
@@ -50,7 +50,7 @@ def _take(state: RaftState, source: str, batch: int, request_ids: list[int]) -> 
 
 
 def _ask(state: RaftState) -> None:
-    """A round of heartbeats to the voters. One that is lost is made up for by the next heartbeats."""
+    """Send heartbeats to the voters to confirm leadership. If they are lost, the regular heartbeats confirm it."""
     if state.lost_quorum():
         return
     state.read_round_at = state.now
@@ -59,7 +59,7 @@ def _ask(state: RaftState) -> None:
 
 
 def confirm_reads(state: RaftState) -> None:
-    """Answer the reads that a quorum has confirmed; ask again for those that came meanwhile."""
+    """Answer the reads that a quorum has confirmed, and start a new heartbeat round for later ones."""
     pending = state.pending_reads
     contact = min(state.quorum_contact, state.now)
     while pending and pending[0].begun_at <= contact:

@@ -12,7 +12,7 @@ from .state import RaftState
 
 
 def handle_propose(state: RaftState, event: Propose) -> None:
-    """Append proposals if this node leads and has room; otherwise refuse before an index is used."""
+    """Append the proposals if this node is the leader and is not busy. A refusal appends nothing."""
     refused = _refusal(state, event)
     if refused is not None:
         state.out.proposed = refused
@@ -36,8 +36,8 @@ def _refusal(state: RaftState, event: Propose) -> Refused | None:
     if not state.is_voter and state.configuration_index <= state.commit_index:
         return Refused("NOT_LEADER", "", "this leader is no longer a voter")
     if state.transfer is not None and (state.transfer.told_at or not event.internal):
-        # What the leader itself has to finish may still come in until the target is told: it has to
-        # have all of the log by then.
+        # Internal proposals are accepted until TimeoutNow is sent. After that the log must not grow, because the target
+        # needs all of it to win the election.
         return Refused("BUSY", state.leader, f"leadership is being handed over to {state.transfer.target}")
     if not event.internal and state.uncommitted_bytes >= state.options.uncommitted_bytes_max:
         return Refused("BUSY", state.leader)
@@ -80,7 +80,7 @@ def send_entries(state: RaftState, peer: str, progress: Progress) -> None:
 
 
 def _read_entries(state: RaftState, peer: str, progress: Progress) -> None:
-    """What the follower lacks next is on disk only: ask for it, unless that is asked for already."""
+    """Request a disk read of the entries that the follower needs next, unless one is already running."""
     start = progress.next_index
     if progress.state is ProgressState.PROBE:
         # Find the match point before reading from disk.
@@ -96,11 +96,11 @@ def entries_read(state: RaftState, event: EntriesRead) -> None:
     """Send what was read, if it is still what the follower needs next."""
     progress = state.progress.get(event.to)
     if state.role is not Role.LEADER or event.term != state.current_term or progress is None:
-        return  # Asked for by an earlier leader.
+        return  # The read was requested in an earlier term, or for a removed peer.
     progress.reading = False
     log, start, entries = state.log, event.start, event.entries
     if not entries and start > log.previous_index:
-        return  # Not kept, although it is needed here: asked for again when the follower answers a heartbeat.
+        return  # The store returned nothing. The read is retried when the follower answers a heartbeat.
     wanted = progress.state is ProgressState.REPLICATE and progress.next_index == start > log.previous_index
     if wanted:
         last = start + len(entries) - 1
@@ -114,7 +114,7 @@ def entries_read(state: RaftState, event: EntriesRead) -> None:
 
 
 def _check_read(state: RaftState, entries: list[Entry], start: int, last: int) -> None:
-    """The disk must give back what has left the window; anything else would be sent as committed."""
+    """Check that the disk returned the expected entries, because they will be sent as committed."""
     log, ends = state.log, (entries[0], entries[-1])
     if [(entry.index, entry.term) for entry in ends] != [(index, log.term_at(index)) for index in (start, last)]:
         raise AssertionError(
@@ -126,7 +126,7 @@ def _check_read(state: RaftState, entries: list[Entry], start: int, last: int) -
 def _append_message(state: RaftState, next_index: int) -> tuple[AppendEntries, int]:
     """The message for a follower at ``next_index``, and the length of its payloads.
 
-    Followers that stand at the same place get the *same object*, so that it is encoded once.
+    Followers with the same ``next_index`` get the same object, so that the transport encodes it only once.
     """
     cached = state.append_cache
     if cached is not None and cached[0] == next_index and cached[1] == state.log.last_index:
@@ -148,19 +148,19 @@ def _send(state: RaftState, peer: str, progress: Progress, message: AppendEntrie
     progress.sent_at = state.now
     progress.note_probe(message.prev_log_index, state.now)
     progress.commit_sent = min(message.leader_commit, message.prev_log_index + len(message.entries))
-    # Beside the leader's own disk, not after it (thesis section 10.2.1): the leader counts itself
-    # only once its copy is durable.
+    # Send in parallel with the leader's own disk write (thesis section 10.2.1). This is safe because the leader counts
+    # its copy only once it is durable.
     state.send(peer, message)
 
 
 def send_heartbeat(state: RaftState, peer: str, progress: Progress) -> None:
-    """An AppendEntries without entries, at the place where the follower should stand.
+    """Send an empty AppendEntries that follows the last entry sent to the follower.
 
-    If the follower has lost something of what was in flight, it refuses and is probed again.
+    If messages in flight were lost, the follower rejects the heartbeat and the leader probes again.
     """
     index = progress.next_index - 1
     if progress.state is ProgressState.SNAPSHOT or index < state.log.previous_index:
-        index = 0  # Nowhere are the logs known to meet, but all logs begin alike.
+        index = 0  # No common index is known; index 0 always matches.
     _send(
         state,
         peer,

@@ -12,20 +12,19 @@ GROUPS = 16
 
 
 class LogSizes:
-    """Applied entries in groups of some payload bytes. A group remembers an index and a size, so that entries
-    which are not in memory any more are still counted."""
+    """The payload sizes of applied entries, summed in groups, including entries that are no longer in memory."""
 
     __slots__ = ("_bytes_max", "_group_bytes", "_groups")
 
     def __init__(self, bytes_max: int) -> None:
-        """``bytes_max`` is what :meth:`cut` keeps; 0: everything, and nothing is remembered."""
+        """``bytes_max`` is the retention limit for :meth:`cut`. With 0 there is no limit, and nothing is tracked."""
         self._bytes_max = bytes_max
         self._group_bytes = bytes_max // GROUPS
         self._groups: deque[tuple[int, int]] = deque()
         """(last index, payload bytes), oldest first."""
 
     def add(self, last_index: int, size: int) -> None:
-        """Entries up to ``last_index``, which follow those that were added before, hold ``size`` bytes."""
+        """Record that the next entries, up to ``last_index``, hold ``size`` payload bytes."""
         groups = self._groups
         if not self._bytes_max:
             return
@@ -35,7 +34,7 @@ class LogSizes:
             groups.append((last_index, size))
 
     def add_entries(self, entries: Sequence[Entry]) -> int:
-        """The same of these entries. Returns how much they hold."""
+        """Record the sizes of these entries, and return their total."""
         size = sum([len(entry.data) for entry in entries])
         if self._bytes_max > 0 and self._group_bytes < size:
             for entry in entries:
@@ -54,7 +53,7 @@ class LogSizes:
         total, end = 0, index
         for last_index, size in reversed(self._groups):
             if last_index >= index:
-                total = size  # The lowest of these is the group of ``index``.
+                total = size  # Start counting at the group that contains ``index``.
                 continue
             if total > self._bytes_max:
                 return end

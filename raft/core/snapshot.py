@@ -9,7 +9,7 @@ from .state import RaftState
 
 
 def want_snapshot(state: RaftState, applied_before: int) -> None:
-    """After entries were reported for applying: ask for a snapshot if enough has come since the last."""
+    """Request a snapshot if enough entries or bytes have been applied since the last one."""
     options = state.options
     applied = state.apply_reported
     if options.snapshot_bytes or options.retained_bytes:
@@ -29,8 +29,8 @@ def ask_for_snapshot(state: RaftState) -> None:
     if state.snapshot_wanted or state.now < state.snapshot_again_at:
         return
     applied, newest = state.apply_reported, 0 if state.snapshot is None else state.snapshot.last_index
-    # A node that joins does not know the configuration the cluster began with, and labels nothing before
-    # it has applied the one that made it a member.
+    # A joining node does not know the initial configuration, so it cannot label a snapshot until it has applied a
+    # configuration entry.
     known = bool(state.configuration_at(applied)[1].voters)
     if applied > newest and known and not is_sending_older_snapshot(state):
         state.snapshot_wanted = True
@@ -43,8 +43,11 @@ CHUNK_TIMEOUTS_MAX = 4
 
 
 def is_sending_older_snapshot(state: RaftState) -> bool:
-    """Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
-    can be sent, the follower would never finish one."""
+    """Whether a follower is still receiving a snapshot other than the newest, which delays taking another.
+
+    Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
+    can be sent, the follower would never finish one.
+    """
     patience = CHUNK_TIMEOUTS_MAX * state.options.chunk_timeout
     return any(
         progress.snapshot not in (None, state.snapshot) and state.now - progress.snapshot_moved_at < patience
@@ -63,7 +66,7 @@ def snapshot_taken(state: RaftState, event: SnapshotTaken) -> None:
     snapshot = event.snapshot
     state.snapshot_wanted = False
     if state.snapshot is not None and snapshot.last_index <= state.snapshot.last_index:
-        return  # One that was received meanwhile holds more.
+        return  # A newer snapshot was received in the meantime.
     state.snapshot = snapshot
     state.rebase_configurations(snapshot)
     state.applied_bytes -= state.labelled_bytes

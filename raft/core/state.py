@@ -1,8 +1,7 @@
-"""Everything the core knows, and the few moves that every file of it shares.
+"""The state of a Raft node, and the basic updates that all rules share.
 
-The rules themselves live beside this file, one idea each: ``election``, ``append_entries``
-(the follower's side), ``replication`` (the leader's side), ``commitment``, ``membership``,
-``transfer``, ``read_index``, ``snapshot``, ``install_snapshot``. ``step`` dispatches.
+The rules are in the neighbouring modules, such as ``election``, ``append_entries`` (the follower's side),
+``replication`` (the leader's side) and ``commitment``. ``step`` dispatches each event to one of them.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ from .waiting import ForwardedRead, Incoming, PendingRead, Transfer
 class PendingWrite:
     """A write handed out and not yet durable.
 
-    ``last_index`` is the last index it makes durable; lowered when a truncation overtakes it, so
-    that the completion of an overwritten write says nothing about its replacement.
+    ``last_index`` is the last index that the write makes durable. A later truncation lowers it, so that the completion
+    of this write does not mark the replacement entries as durable.
     """
 
     __slots__ = ("last_index", "sequence", "started_at")
@@ -58,10 +57,10 @@ class RaftState:
     ) -> None:
         """``between(low, high)`` is the injected randomness. ``commit_index`` is a recovered lower bound.
 
-        ``configuration`` is the one the cluster began with: snapshot and log know better if they have
-        another. ``snapshot`` is the newest one that is durable here, ``previous_index`` and
-        ``previous_term`` say what the log goes on behind, and ``older`` what is known of the entries that
-        stand between that and the first of ``entries``, on disk only.
+        ``configuration`` is the cluster's initial one; a configuration in the snapshot or the log overrides it.
+        ``snapshot`` is the newest durable snapshot. ``previous_index`` and ``previous_term`` identify the entry just
+        before the log. ``older`` summarizes the entries before ``entries`` that are only on disk.
+
         Raises :class:`~.errors.UnknownEntry` for a configuration that this version cannot read.
         """
         self.node_id = node_id
@@ -79,11 +78,11 @@ class RaftState:
             # The node crashed between publishing a received snapshot and resetting its log.
             if max(commit_index, previous_index) > snapshot.last_index:
                 raise AssertionError(
-                    f"the log begins behind {previous_index} and is committed to {commit_index}: "
+                    f"the log starts after {previous_index} and is committed to {commit_index}: "
                     f"{snapshot} is older, the newest one must have been lost"
                 )
             self.log.reset(snapshot.last_index, snapshot.last_term, snapshot.last_time_ns)
-        # The log may know a later term than the saved one after damage; a term is never reused.
+        # After corruption, the log may hold a later term than the saved one. The term must never go back.
         self.current_term = max(hard_state.term, self.log.last_term)
         self.voted_for = hard_state.voted_for if self.current_term == hard_state.term else ""
         if snapshot is not None:
@@ -94,7 +93,7 @@ class RaftState:
             raise AssertionError(f"entries left on disk before {self.log.window_start}, committed to {commit_index}")
         self.commit_index = commit_index
         self.told_commit_index = 0
-        """The highest index that a leader has said to be committed; this log may lack what is there."""
+        """The highest commit index received from a leader. It may be beyond the end of this log."""
         self.apply_reported = snapshot.last_index if snapshot is not None else 0
         if self.log.previous_index > self.apply_reported:
             raise AssertionError(f"entries up to {self.log.previous_index} are gone, a snapshot holds {snapshot}")
@@ -106,7 +105,7 @@ class RaftState:
         self.durable_sequence = 0
         self.durable_index = self.log.last_index
         self.hard_state_sequence = 0
-        """The last write that carried term or vote: what every answer waits for."""
+        """The last write that changed the term or vote. No message is sent before it is durable."""
         self.pending_writes: deque[PendingWrite] = deque()
 
         self.votes: dict[str, bool] = {}
@@ -114,11 +113,11 @@ class RaftState:
         self.votes_refused: dict[str, int] = {}
         """Refused votes and pre-votes by reason, for metrics only."""
         self.removed = False
-        """A voter has said that this node was taken out of the cluster for good."""
+        """Whether a voter has reported that this node was removed from the cluster."""
         # Before the restart this node may have promised a leader not to vote.
         self.last_leader_contact = now if options.lease_reads else -(1 << 62)
         self.leader_down = False
-        """The leader that was heard last has been reported down since (``failover``)."""
+        """Whether the leader has been reported down since its last message (see ``failover``)."""
         self.early_elections: list[int] = []
         """When to ask for pre-votes ahead of the election deadline, ascending."""
         self.link_broke_at: dict[str, int] = {}
@@ -128,7 +127,7 @@ class RaftState:
         self.heartbeat_deadline = 0
         self.progress: dict[str, Progress] = {}
         self.departing: dict[str, int] = {}
-        """Peers that are members no more, and the index of the configuration that they still have to hear of."""
+        """Removed peers that do not know it yet, each with the index of the configuration that removed it."""
         self.quorum_contact = 0
         """See :meth:`note_contact`."""
         self.transfer: Transfer | None = None
@@ -148,9 +147,9 @@ class RaftState:
         self.incoming: Incoming | None = None
         """The snapshot that is being received."""
         self.snapshot_wanted = False
-        """``Effects.take_snapshot`` was given out and is not answered."""
+        """Whether a snapshot has been requested and is not finished yet."""
         self.snapshot_again_at = 0
-        """After one that could not be taken: not before this time, monotonic nanoseconds."""
+        """The earliest time to retry a failed snapshot, monotonic nanoseconds."""
         self.snapshot_floor = (0, 0)
         """Set by the node while snapshots are costly: none is due before this many entries or this many bytes."""
         self.applied_bytes = 0
@@ -158,7 +157,7 @@ class RaftState:
         if older is not None:
             self.applied_bytes = older.bytes_after(self.apply_reported)
         self.labelled_bytes = 0
-        """How many of them a snapshot holds that was asked for."""
+        """The part of ``applied_bytes`` that the requested snapshot covers."""
         self.sizes = LogSizes(options.retained_bytes)
         if not superseded:
             for last_index, size in older.sizes if older is not None else ():
@@ -194,9 +193,11 @@ class RaftState:
 
     @property
     def may_be_needed(self) -> bool:
-        """Whether an election may need this node: as a voter in force, or of a configuration before that
-        which may still be in force for others. It may have the longest log of all, and then nobody is
-        elected without it (thesis section 4.2.2)."""
+        """Whether this node is a voter in the newest committed configuration or in any later one.
+
+        A node whose removal is not yet committed must still campaign. It may have the longest log, and then no other
+        node can win (thesis section 4.2.2).
+        """
         committed_at = self.configuration_at(self.commit_index)[0]
         return any(
             index >= committed_at and configuration.is_voter(self.node_id)
@@ -205,19 +206,19 @@ class RaftState:
 
     @property
     def voting_peers(self) -> list[str]:
-        """Whose votes count beside our own."""
+        """The other voters, of both the old and the new configuration."""
         configuration = self.configuration
         voters = sorted({*configuration.voters, *configuration.outgoing})
         return [voter for voter in voters if voter != self.node_id]
 
     @property
     def peers(self) -> list[str]:
-        """Everybody else who receives the log."""
+        """The other nodes that receive the log."""
         return [member for member in self.configuration.members if member != self.node_id]
 
     @property
     def configuration_index(self) -> int:
-        """Where the configuration in force stands in the log; 0 for the one the cluster began with."""
+        """The log index of the current configuration; 0 for the initial one."""
         return self._configurations[-1][0]
 
     def configuration_at(self, index: int) -> tuple[int, Configuration]:
@@ -246,8 +247,8 @@ class RaftState:
             return True
         if self.leader_down:
             return False
-        # Judged by the contact alone: a higher term learnt from some late answer makes the node
-        # forget who leads, but the leader still counts on not being voted out for this long.
+        # Use the time of contact, not ``self.leader``. A higher term in a late response clears that field, but the
+        # leader's lease still relies on this node withholding its vote.
         return self.now - self.last_leader_contact < self.options.election_timeout
 
     def disk_is_stalled(self) -> bool:
@@ -286,21 +287,20 @@ class RaftState:
         for write in self.pending_writes:
             write.last_index = min(write.last_index, index - 1)
         if self._configurations[-1][0] >= index:
-            # Back to what was in force before: a configuration counts while it is in the log.
+            # The configuration entry was truncated, so revert to the previous configuration.
             while self._configurations[-1][0] >= index:
                 self._configurations.pop()
             self._configuration_changed()
 
     def reset_log(self, snapshot: Snapshot) -> None:
-        """Drop the log for a snapshot that is durable here and not part of it. What was committed is
-        in the snapshot, whose configuration replaces every one that it covers."""
+        """Replace the whole log with a durable snapshot whose last entry the log does not contain."""
         if snapshot.last_index <= self.commit_index:
             raise AssertionError(f"{snapshot} would take committed entries up to {self.commit_index} away")
         self._open_write()
         self.log.reset(snapshot.last_index, snapshot.last_term, snapshot.last_time_ns)
         self.sizes.forget(snapshot.last_index)
         self._write_reset = snapshot
-        # The snapshot is durable, and a start with it repairs a log that was not told.
+        # The snapshot is already durable. If the node crashes before this write is, the next start repeats the reset.
         self.durable_index = snapshot.last_index
         for write in self.pending_writes:
             write.last_index = 0
@@ -308,7 +308,7 @@ class RaftState:
         self._configuration_changed()
 
     def compact_log(self, index: int) -> None:
-        """Let entries up to ``index`` go, which ``self.snapshot`` holds."""
+        """Compact the entries up to ``index``, which ``self.snapshot`` must cover."""
         assert self.snapshot is not None
         if index > self.snapshot.last_index:
             raise AssertionError(f"compaction to {index}, past the snapshot of {self.snapshot.last_index}")
@@ -323,7 +323,7 @@ class RaftState:
         self._write_compact_to = self.log.previous_index
 
     def rebase_configurations(self, snapshot: Snapshot) -> None:
-        """Forget configurations that a snapshot stands for."""
+        """Replace the configurations that the snapshot covers with the snapshot's own."""
         later = [known for known in self._configurations if known[0] > snapshot.last_index]
         before = self.configuration
         self._configurations = [(snapshot.configuration_index, snapshot.configuration), *later]
@@ -346,7 +346,7 @@ class RaftState:
         self.out.configuration = self.configuration
 
     def close_write(self) -> None:
-        """End of the step: hand out what it wrote as one :class:`Persist`."""
+        """Emit everything that this step wrote as one :class:`Persist`."""
         if not self._write_open:
             return
         self.out.persist.append(
@@ -380,8 +380,11 @@ class RaftState:
         return after if after > self.durable_sequence else 0
 
     def note_contact(self) -> None:
-        """Since when a quorum is known to have followed this leader: the *send* time of what they have
-        answered (thesis section 6.4.1). A leader is always in contact with itself."""
+        """Update ``quorum_contact``: the latest time at which a quorum is known to have followed this leader.
+
+        It is based on when the acknowledged messages were *sent* (thesis section 6.4.1). The leader always counts
+        itself.
+        """
         contacts = {peer: progress.contact_at for peer, progress in self.progress.items()}
         contacts[self.node_id] = 1 << 62
         self.quorum_contact = self.lease_contact = quorum_value(self.configuration, contacts)

@@ -62,7 +62,7 @@ from .progress import ProgressState
 from .state import RaftState
 
 NEVER = 1 << 62
-"""Nanoseconds; no clock gets there."""
+"""A deadline in nanoseconds that is never reached."""
 
 
 class Raft(RaftState):
@@ -78,15 +78,14 @@ class Raft(RaftState):
         if self.failed:
             self._refuse(event)
             return self.out
-        # Monotonic clocks do not go back; an event that was stamped before another one that has
-        # been handled since is simply handled now.
+        # Never move time backwards: an event with an older timestamp is handled at the current time.
         if event.now > self.now:
             self.now = event.now
         self.append_cache = None
         applied = self.apply_reported
         if self.role is Role.LEADER and type(event) is not Receive and self.lost_quorum():
-            # Before anything is sent that would renew a follower. A message is heard first: it may be
-            # the answer that was missing.
+            # Step down before sending anything that would reset a follower's election timer. Incoming messages skip
+            # this check, because one may restore contact with the quorum.
             self.become_follower(self.current_term, "", "no contact with a quorum")
         if type(event) is StorageFailed:
             self._storage_failed()
@@ -97,7 +96,7 @@ class Raft(RaftState):
         self.close_write()
         commitment.report_apply(self)
         if self.out.apply_to:
-            # What was reported before is applied by now, or its reader knows that it may be on disk only.
+            # Evict only entries reported in earlier steps. The caller has applied those, or will read them from disk.
             self.log.shed(applied, self.options.window_entries, self.options.window_bytes)
             snapshot.want_snapshot(self, applied)
         return self.out
@@ -180,26 +179,26 @@ class Raft(RaftState):
         return self.transfer is not None or self.uncommitted_bytes >= self.options.uncommitted_bytes_max
 
     def holds_lease(self, now: int) -> bool:
-        """Whether this node leads and a quorum followed it within an election timeout before ``now``: the shortest one
-        of theirs and its own.
+        """Whether this node is the leader and a quorum has acknowledged it within ``lease_bound()`` before ``now``.
 
-        Followers refuse their votes for at least that long after they heard from it, unless they
-        restart and forget, or leadership is being handed over. It makes refusals at resources rare; it
-        is not the safety argument (docs/lifecycle.md).
+        Followers withhold their votes for that long, unless they restart or leadership is transferred. The lease only
+        makes it rare that a resource rejects a deposed leader. Safety comes from fencing (docs/lifecycle.md).
         """
         return (
             self.role is Role.LEADER
             and not self.failed
             and self.transfer is None
-            # Votes are no promise to refuse others: until a quorum has taken this term's no-op,
-            # nobody has followed.
+            # A vote is not a promise to refuse other candidates, so the lease starts only when this term's no-op is
+            # committed.
             and self.commit_index >= self.term_start_index
             and now - min(self.lease_contact, now) < self.lease_bound()
         )
 
     def lease_left(self, now: int) -> int | None:
-        """Nanoseconds until this leader would give up, if nobody answered any more; below zero it is overdue. None
-        where it does not lead, or nobody has followed yet."""
+        """Nanoseconds until this leader steps down if no follower responds; negative if that is overdue.
+
+        None if this node is not the leader, or has not committed in its term yet.
+        """
         if self.role is not Role.LEADER or self.commit_index < self.term_start_index:
             return None
         return min(self.quorum_contact, now) + self.options.election_timeout - now
@@ -267,8 +266,8 @@ class Raft(RaftState):
             return
         self.link_broke_at[peer] = self.now
         self.note_contact()
-        # Where a probe has got to is kept: going back to the last known match would send the
-        # whole log again to a node that was only away while this leader was elected.
+        # A follower in PROBE keeps its position. Its match index may still be 0, and going back there would send the
+        # whole log again.
         if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
         elif progress.state is ProgressState.SNAPSHOT:

@@ -8,9 +8,8 @@ from typing import NamedTuple
 class FencingToken(NamedTuple):
     """``(incarnation, term)`` of the leader that executes, compared in that order.
 
-    It is the *executing* leader's term, never the term of the entry: the new leader's own replay
-    would otherwise be refused as soon as it had fenced. The incarnation is raised by every restore,
-    because terms are unique only within one.
+    The term is the executing leader's, not the log entry's. Otherwise a new leader's fence would reject its own replay
+    of older entries. Every restore raises the incarnation, because terms are unique only within one incarnation.
     """
 
     incarnation: int
@@ -21,5 +20,5 @@ class FencingToken(NamedTuple):
 
 
 def token_json(token: FencingToken | None) -> dict[str, str] | None:
-    """A token as JSON. Its numbers have 64 bits and travel as decimal strings: many readers round them."""
+    """A token as JSON. The 64-bit numbers are decimal strings, because many JSON parsers would round them."""
     return None if token is None else {"incarnation": str(token.incarnation), "term": str(token.term)}

@@ -1,8 +1,8 @@
 """Handing leadership over (Raft thesis section 3.10).
 
-The leader stops taking proposals, lets the target catch up, and tells it to campaign at once: with
-the whole log, and with a vote request that leader stickiness does not hold up. If that takes
-too long the leader serves on. Nothing of it outlives the term.
+The leader stops accepting proposals, waits for the target to catch up, and tells it to campaign immediately. The
+target's vote requests bypass leader stickiness. If the transfer times out, the leader resumes normal work. A transfer
+never outlives the term.
 """
 
 from __future__ import annotations
@@ -64,10 +64,10 @@ def transfer_before_removal(state: RaftState) -> None:
 
 
 def drive_transfer(state: RaftState) -> None:
-    """Tell the target as soon as it has everything; give up at the deadline."""
+    """Send TimeoutNow once the target has the whole log, or abandon the transfer at its deadline."""
     transfer = state.transfer
     assert transfer is not None
-    # It is a voter still: no configuration is appended while leadership is being handed over.
+    # The target is still a voter, because membership changes are refused during a transfer.
     match_index = state.progress[transfer.target].match_index
     if state.now >= transfer.deadline:
         state.out.transfer = TransferEnded(transfer.target, f"{transfer.target} did not take over in time")

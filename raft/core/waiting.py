@@ -9,18 +9,18 @@ from .entry import Snapshot
 
 @dataclass(slots=True)
 class Transfer:
-    """A leader hands its leadership to ``target`` (thesis section 3.10). Dies with the term."""
+    """A leadership transfer to ``target`` (thesis section 3.10). It ends with the term at the latest."""
 
     target: str
     deadline: int
     """Monotonic nanoseconds."""
     told_at: int = 0
-    """When TimeoutNow was last sent, monotonic nanoseconds: from then on nothing at all is admitted."""
+    """When TimeoutNow was last sent, monotonic nanoseconds. Once it is set, even internal proposals are refused."""
 
 
 @dataclass(slots=True)
 class PendingRead:
-    """Reads that wait for a quorum to confirm, by answers to what was sent since, that this node leads."""
+    """Reads that wait until a quorum confirms this node's leadership by answering a later message."""
 
     begun_at: int
     """Monotonic nanoseconds."""
@@ -30,7 +30,7 @@ class PendingRead:
     """The follower's batch number."""
     request_ids: list[int] = field(default_factory=list)
     read_index: int = 0
-    """The commit index when they came; 0 until this leader has committed in its term."""
+    """The commit index when the reads arrived; 0 until this leader has committed in its term."""
 
 
 @dataclass(slots=True)
@@ -52,6 +52,6 @@ class Incoming:
     offset: int = 0
     """Bytes that are stored."""
     storing: bool = False
-    """A part was given to the store and is not answered. What comes meanwhile is dropped."""
+    """Whether a chunk is being stored. Chunks that arrive meanwhile are dropped."""
     sent_at: int = 0
-    """Of the newest part, to be echoed."""
+    """``sent_at`` of the newest chunk, which the response echoes."""
