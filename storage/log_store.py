@@ -267,7 +267,7 @@ class FileLogStore:
 
     def _must_be_stepped(self) -> None:
         if not self._stepped or self._closed:
-            raise AssertionError("only a store that was started without a thread, and not closed, is driven by steps")
+            raise AssertionError("step() and seal() need an open store that was started without a thread")
 
     # -- the writer: the store's thread, or the caller of step() ------------------------------------
 
