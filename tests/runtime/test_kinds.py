@@ -24,7 +24,7 @@ from .test_config import GOOD, LEDGER, problems, read
 KINDS = built_in_kinds()
 PAGES = ROOT / "docs" / "resources"
 TUTORIAL = {block.file: block.text for block in blocks(PAGES / "add-a-resource.md", ROOT)}
-SPOOL, LETTERS = TUTORIAL["spool/fencepost_spool.py"], TUTORIAL["resources.toml"]
+SPOOL, LETTERS = TUTORIAL["spool/fencepost_spool.py"], TUTORIAL["resources.toml"].partition("[resources.office]")[0]
 
 
 def test_digests_equal_those_of_the_previous_version(tmp_path):
