@@ -9,6 +9,7 @@
 #   make outbox    100,000 commands, as many source transactions, and 20,000 shop orders, under faults; build/outbox.json
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
+#   make pictures  the pictures in docs/pictures; needs chromium
 #   make coverage  the test suite with a report of what it does not reach
 
 PYTHON ?= python3
@@ -22,7 +23,7 @@ OUTBOX_ARGS ?=
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test verify fix prove endure outbox soak bench coverage clean
+.PHONY: demo test verify fix prove endure outbox soak bench pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -74,6 +75,9 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.growth
 	$(PY) -m benchmarks.backlog
 	$(PY) -m benchmarks.large
+
+pictures: $(VENV)/dev.stamp
+	$(PY) -m tests.page.pictures
 
 coverage: $(VENV)/dev.stamp
 	$(PY) -m coverage run -m pytest $(ARGS)

@@ -270,6 +270,15 @@ class Session:
                 raise Busy(f"the read was not served within {READ_TIMEOUT_S:g} s", next_step="retry") from None
             raise NoLeader("no leader confirmed the read", next_step="retry, or use ?consistency=stale") from None
 
+    async def prefer_leader(self, query: Query[R], own: R) -> R:
+        """The leader's reply to a query that this node has answered with ``own``, or ``own`` if none comes in time."""
+        node = self.backend.node
+        if node.raft.leader != node.identity.node_id:
+            with suppress(FencepostError):
+                async with self.backend.client(self) as client:
+                    return await client.ask(query, timeout_s=PEER_TIMEOUT_S)
+        return own
+
     async def read_all(self, query: Query[R]) -> tuple[R, dict[str, R | FencepostError]]:
         """This node's reply, and the reply or error of each other member."""
         own, node = await self._read(query), self.backend.node

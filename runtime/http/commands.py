@@ -312,6 +312,9 @@ async def get_command(call: Call) -> Any:
     With `wait`, the answer comes when the command has finished or is in doubt, or else after `timeout`.
     """
     command = await (_get_when_done(call) if call.query.wait else call.ask(api.GetCommand))
+    if command.state not in AT_REST and call.query.consistency != "stale":
+        # Only the leader knows why a command waits, and when it is tried next.
+        command = await call.session.prefer_leader(api.GetCommand(command.id), command)
     return replace(command, payload=stored_value(command.payload.encode()))
 
 

@@ -132,6 +132,16 @@ async def test_a_bulk_action_covers_all_pages_and_reports_refusals(page, site):
     await site.reaches("letter-2", "failed")
 
 
+async def test_a_follower_explains_the_wait_and_retry_ends_it(page, site):
+    site.provider.statuses["unlucky"] = 503
+    await site.charge("unlucky")
+    await visit(page, site, "command", (await site.cluster.roles())[1], id="unlucky")
+    await shows(page, "the next is in")
+    del site.provider.statuses["unlucky"]
+    await confirm(page, "Retry command")
+    await site.reaches("unlucky", "succeeded")
+
+
 async def test_a_failing_resource_comes_first_with_its_error(page, site):
     site.provider.status, site.provider.errors[401] = 401, "<img src=x>"
     await asyncio.gather(*(site.charge(f"refused-{number}") for number in range(10)))

@@ -81,6 +81,23 @@ async def test_commands_are_searched_paged_and_filtered_and_refreshes_keep_the_f
     await expect(ids).to_have_text(["always-dead"])
 
 
+async def test_repeated_attempts_are_folded(page, site):
+    async def retried():
+        return site.provider.calls.count("unlucky") >= 3
+
+    site.provider.statuses["unlucky"] = 503
+    await site.charge("unlucky")
+    await eventually_async(retried, within_s=30, what="three attempts")
+    del site.provider.statuses["unlucky"]
+    await site.reaches("unlucky", "succeeded")
+    last = site.provider.calls.count("unlucky")
+    await visit(page, site, "command", id="unlucky")
+    attempts = page.locator("td[data-label=Attempt]:visible")
+    await expect(attempts).to_have_text(["", f"1\u2013{last - 1}", str(last), str(last)])
+    await page.get_by_text(f"All {2 * last + 1} steps").click()
+    await expect(page.locator("details tbody tr:visible")).to_have_count(2 * last + 1)
+
+
 async def test_each_action_is_confirmed_and_works_by_keyboard(page, site):
     await site.mail("Resolve", "in-doubt", lane="blocked")
     await site.mail("Cancel", "committed", lane="blocked")

@@ -54,8 +54,7 @@ function summary(command) {
     Submitted: time(command.submitted_ns),
     "Not before": time(command.not_before_ns),
     Deadline: time(command.deadline_ns),
-    "Backoff ends": command.state === "retry-wait" && command.next_try_ns > Date.now() * 1e6
-      && time(command.next_try_ns),
+    "Next attempt": time(command.earliest_try_ns),
     "Cancel requested": time(command.cancel_asked_ns),
     Finished: time(command.finished_ns),
   }));

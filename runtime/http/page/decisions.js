@@ -6,7 +6,17 @@ import { code, commandLink, count, h, plural } from "./dom.js";
 
 export const ACTIVE = ["committed", "dispatched", "retry-wait"];
 const REFUSALS_SHOWN = 10;
+const REPLIES = {
+  requested: "Cancellation was requested. A running attempt may still take effect.",
+  retried: "The backoff was skipped.",
+  unchanged: "Nothing changed: it was not waiting for a backoff.",
+};
 const DECISIONS = [
+  {
+    label: "Retry", verb: "retry", states: ["committed", "retry-wait"],
+    consequence: "Its own backoff and that of its resource are skipped. It still waits for its lane, a pause or a "
+      + "rate limit.",
+  },
   {
     label: "Redrive", verb: "redrive", states: ["dead"],
     consequence: "It is executed again at the end of its lane, with the same id and no deadline.",
@@ -39,8 +49,7 @@ export function commandActions(cluster, { id, state, may_have_been_applied: unsu
       note(),
     ]),
     send: (values) => decide(id, verb, { ...values, ...(values.not_applied && { not_applied: true }) }),
-    done: (reply) => reply.did === "requested" ? "Cancellation was requested. A running attempt may still take effect."
-      : `The command was ${reply.did}.`,
+    done: ({ did }) => REPLIES[did] ?? `The command was ${did}.`,
   });
   const finding = (value, label) => choice(label, { type: "radio", name: "as", value, required: true });
   return [
@@ -71,7 +80,8 @@ export function bulkActions(cluster, rows, onDecided) {
       fields: note,
       send: (values, progress) => decideEach(fitting, verb, values, progress, onDecided),
       done: ({ decided }) => `${label}: done for ${count(decided)} of ${plural(fitting.length, "command")}.`,
-      caveats: ({ problems, skipped }) => [
+      caveats: ({ problems, skipped, unchanged }) => [
+        ...unchanged ? [`${count(unchanged)} had no backoff to skip.`] : [],
         ...skipped ? [`Stopped at an error: ${plural(skipped, "command")} not tried.`] : [],
         ...problems.slice(-REFUSALS_SHOWN).map(([id, text]) => [commandLink(id), `: ${text}`]),
         ...problems.length > REFUSALS_SHOWN ? [`And ${count(problems.length - REFUSALS_SHOWN)} more.`] : [],
@@ -82,14 +92,14 @@ export function bulkActions(cluster, rows, onDecided) {
 
 /** Continues after a refusal that concerns one command, and stops at any other error. */
 async function decideEach(rows, verb, body, progress, onDecided) {
-  const report = { decided: 0, problems: [], skipped: rows.length };
+  const report = { decided: 0, unchanged: 0, problems: [], skipped: rows.length };
   for (const { id } of rows) {
     progress(`${count(report.skipped)} to go`);
     report.skipped -= 1;
     try {
       const { did } = await decide(id, verb, body);
-      if (did === "requested") report.problems.push([id, "requested only: a running attempt may still take effect"]);
-      else report.decided += 1;
+      if (did === "requested") report.problems.push([id, REPLIES.requested]);
+      else report[did === "unchanged" ? "unchanged" : "decided"] += 1;
     } catch (error) {
       report.problems.push([id, error.message]);
       if (!["WRONG_STATE", "NOT_FOUND"].includes(error.code)) break;
