@@ -50,7 +50,9 @@ async def run_node(
         settle_process()
         await node.start()
         systemd.ready()
-        tasks = [loop.create_task(work()) for work in (stop.wait, companion) if work is not None]
+        tasks: list[asyncio.Future[Any]] = [loop.create_task(stop.wait())]
+        if companion is not None:
+            tasks.append(loop.create_task(companion()))
         await asyncio.wait((*tasks, node.loop.failed), return_when=asyncio.FIRST_COMPLETED)
         for ended in [task for task in tasks if not task.cancel()]:
             ended.result()

@@ -38,6 +38,7 @@ schema = "CREATE TABLE IF NOT EXISTS entries(account TEXT, cents INTEGER)"
 [resources.ledger.effects.credit]
 sql = "INSERT INTO entries VALUES (:account, :cents)"
 """
+_PLACEHOLDER = '{"FIELD": "VALUE"}'
 _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
 
 
@@ -46,7 +47,8 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
     short_help="Run a throw-away node for development.",
     help="Run one node with the status page until SIGINT or SIGTERM. It takes [resources.…] and [sources.…] from FILE, "
     "creates the sources' tables, and reloads when FILE changes. The default is resources.toml or, if there is none, "
-    "a sample ledger. Commands are forgotten when it stops, including unfinished ones; your databases are kept.",
+    "a sample ledger. Commands are forgotten when it stops, including unfinished ones; your databases are kept. "
+    "It logs only warnings and errors, unless you pass --verbose.",
 )
 @click.argument("path", metavar="[FILE]", type=PATH, required=False)
 @click.option(
@@ -62,7 +64,7 @@ def dev(session: Session, path: Path | None, address: str) -> int:
     for name in [name for name in os.environ if name.startswith(prefixes)]:
         del os.environ[name]
     with tempfile.TemporaryDirectory(prefix="fencepost-dev-", ignore_cleanup_errors=True) as folder:
-        definitions, payload = path or DEFAULT_FILE, "{}"
+        definitions, payload = path or DEFAULT_FILE, _PLACEHOLDER
         if path is None and not DEFAULT_FILE.exists():
             definitions, payload = Path(folder, DEFAULT_FILE), _SAMPLE_PAYLOAD
             definitions.write_text(_SAMPLE, encoding="utf-8")
@@ -111,7 +113,7 @@ class DevNode:
     def load(self) -> NodeConfiguration:
         """Errors name the user's file, not the generated one."""
         try:
-            return load(self._node_file)
+            return load(self._node_file, overrides=["node.log_level=warning"])
         except ConfigurationError as error:
             problems = [line.rpartition("node.definitions: ")[2] for line in error.tried]
             raise self.unusable(problems) from error
@@ -163,9 +165,13 @@ class DevNode:
         node, settings = configuration.node, self._session.settings
         found_by_default = node.client in settings.endpoints and not settings.cluster_id
         flags = [] if found_by_default else ["--endpoints", node.client]
-        commands = [["status"]]
-        effects = [(name, effect) for name, each in configuration.resources.items() for effect in each.effects]
-        commands += [["submit", *effect, payload] for effect in effects[:1]]
+        resources = configuration.resources
+        follow_ups = {
+            (target.resource, target.effect) for each in resources.values() for target in each.on_end.values()
+        }
+        effects = [(name, effect) for name in resources for effect in resources[name].effects]
+        submissions = [["submit", *effect, payload] for effect in effects if effect not in follow_ups]
+        commands = [["status"], *submissions[:1]]
         first = [shlex.join(["fencepost", *command, *flags]) for command in commands]
         page = f"http://{node.http}/"
         body = {"page": page, "client": node.client, "definitions": str(self._definitions), "next": first}

@@ -7,6 +7,7 @@ GET /charges     every charge that was made, or with ?order=NUMBER those of one 
 import json
 import sys
 import threading
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 ADDRESS = "127.0.0.1:7402"
@@ -65,4 +66,5 @@ class Server(ThreadingHTTPServer):
 
 if __name__ == "__main__":
     host, port = ADDRESS.split(":")
-    Server((host, int(port)), Handler).serve_forever()
+    with suppress(KeyboardInterrupt):
+        Server((host, int(port)), Handler).serve_forever()

@@ -34,5 +34,5 @@ if __name__ == "__main__":
     os.chdir(Path(__file__).parent)
     os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with suppress(KeyboardInterrupt), ExitStack() as processes:
+    with ExitStack() as processes, suppress(KeyboardInterrupt):
         main(processes)

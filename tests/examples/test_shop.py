@@ -16,7 +16,7 @@ def test_definitions_differ_only_in_the_database():
     def without_database(name):
         tables = tomllib.loads((ROOT / "examples" / "shop" / name).read_text())
         for table in (tables["sources"]["shop"], tables["resources"]["shop"]):
-            for key in ("kind", "path", "url_env"):
+            for key in ("kind", "path", "foreign_keys", "url_env"):
                 table.pop(key, None)
         return tables
 

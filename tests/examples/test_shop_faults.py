@@ -5,6 +5,7 @@ The full run: ``SHOP_ORDERS=20000 pytest -m endure -s tests/examples/test_shop_f
 
 import asyncio
 import itertools
+import json
 import os
 import signal
 from collections import Counter, deque
@@ -114,6 +115,8 @@ class Run:
         self.allowed = 0
         """Customers stop at this many orders, so that every fault gets its share of them."""
         self.done = Counter()
+        self.nobody_frozen = asyncio.Lock()
+        """A frozen leader may still send a request, so the operator must not resolve a doubt meanwhile."""
 
     # -- customers and the operator -------------------------------------------------------------------
 
@@ -136,9 +139,10 @@ class Run:
         for command in await commands(client, resource="payments", states=UNFINISHED):
             number = int(command.id.removeprefix("charge-"))
             if command.state == "in-doubt":
-                charge = (await asyncio.to_thread(self.shop.charges, number) or [None])[0]
-                finding, result = ("done", f'{{"body": {{"id": "{charge["id"]}"}}}}') if charge else ("failed", "")
-                await client.ask(ResolveCommand(id=command.id, finding=finding, result=result, note="looked it up"))
+                async with self.nobody_frozen:
+                    charges = await asyncio.to_thread(self.shop.charges, number)
+                    finding, result = ("done", json.dumps({"body": charges[0]})) if charges else ("failed", "")
+                    await client.ask(ResolveCommand(id=command.id, finding=finding, result=result, note="looked it up"))
                 self.done[f"resolved as {finding}"] += 1
             elif number % 20 == 0 or (command.state == "committed" and await self.is_for_tomorrow(client, command)):
                 await client.ask(CancelCommand(id=command.id))
@@ -158,7 +162,7 @@ class Run:
         before = await self.cluster.all_ready()
         (self.shop.folder / "hold-gil").touch()
         await until((self.shop.folder / "held-gil").exists, "a worker has held the GIL")
-        assert {status["term"] for status in (await self.cluster.statuses()).values()} == {before["term"]}
+        assert (await self.cluster.all_ready())["term"] == before["term"]
 
     async def kill_leader(self):
         leader = (await self.cluster.leader())["node_id"]
@@ -167,10 +171,12 @@ class Run:
         self.cluster.start(leader)
 
     async def freeze_leader(self):
-        leader = (await self.cluster.leader())["node_id"]
-        self.cluster.freeze(leader)
-        await self.cluster.ready(besides=[leader], within_s=WITHIN_S)
-        self.cluster.thaw(leader)
+        async with self.nobody_frozen:
+            leader = (await self.cluster.leader())["node_id"]
+            self.cluster.freeze(leader)
+            successor = await self.cluster.ready(besides=[leader], within_s=WITHIN_S)
+            self.cluster.thaw(leader)
+            await self.cluster.caught_up(successor["commit_index"], leader, within_s=WITHIN_S)
 
     async def kill_worker(self):
         """It dies after it has committed a receipt, and before it answers."""

@@ -143,8 +143,9 @@ class Script:
 
     def run(self) -> Iterator[tuple[str, Command, str, int]]:
         """Run all of it; then one (place, command, output, status) for each that was reached."""
-        programs = self.scratch / ".bin"
+        programs, temporary = self.scratch / ".bin", self.scratch / ".tmp"
         programs.mkdir()
+        temporary.mkdir()
         for name, start in (("fencepost", "-c 'from fencepost.cli.main import main; main()'"), ("python", "")):
             (programs / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {start} "$@"\n')
             (programs / name).chmod(0o755)
@@ -153,6 +154,7 @@ class Script:
             "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}",
             "PYTHONPATH": str(ROOT / "src"),
             "HOME": str(self.scratch),
+            "TMPDIR": str(temporary),  # A process that is killed with the page cannot remove its temporary files.
             "COLUMNS": "120",
             "PYTHONWARNINGS": "error",
         }
