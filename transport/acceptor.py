@@ -27,7 +27,7 @@ CLOSE_TIMEOUT_S = 2.0
 
 
 class AddressUnavailable(ConfigurationError):
-    """An address to listen on does not resolve, or is not assigned to this machine. That may change by itself."""
+    """The listen address does not resolve, or is not assigned to this machine. The condition may be temporary."""
 
     code = "ADDRESS_UNAVAILABLE"
     outcome = Outcome.RETRY
@@ -61,7 +61,7 @@ class Acceptor:
 
     @property
     def address(self) -> str:
-        """``host:port`` as bound; the real port where 0 was asked for."""
+        """The bound ``host:port``. If port 0 was requested, this has the port that was assigned."""
         if not self.sockets:
             return self._listen
         return format_address(parse_address(self._listen)[0], self.sockets[0].getsockname()[1])
@@ -97,7 +97,7 @@ class Acceptor:
                 family, _, _, _, address = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST)[0]
                 self.sockets.append(socket.create_server(address, family=family, backlog=_BACKLOG))
             except OSError as error:
-                # "localhost" resolves to ::1 also where IPv6 is disabled.
+                # "localhost" resolves to ::1 even if IPv6 is disabled.
                 unsupported = error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
                 if not unsupported or (host == hosts[-1] and not self.sockets):
                     raise

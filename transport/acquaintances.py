@@ -1,14 +1,14 @@
-"""The known instances and processes of peers, checked in every handshake.
+"""Tracks the data directory and process of each peer, to detect replaced disks and copied directories.
 
-A node id is bound for good to the first instance (data directory) seen with it, whether or not it is a current peer.
-Each opening of a directory has a higher boot number. A second process with the same number runs on a copy, and one with
-a lower number runs on a stale copy. Both are refused.
+A node id is permanently bound to the first instance (data directory) seen with it, even if the node is not currently a
+peer. A directory's boot number increases each time it is opened. A second process with the same number therefore runs
+on a copy, and a process with a lower number runs on a stale copy. Both are refused.
 
-A higher number is either a restart or a copy of a running node's directory. The newcomer waits while a connection to
-the earlier process is open, so two processes never vote or acknowledge under one name here. If the earlier process
-still answers a ping, the newcomer is a copy. It lacks the original's later votes and entries, so it stays refused even
-after the original has stopped, and is told to end. Only the higher number is ever told that: peers that disagree
-cannot end both.
+A higher number means either a restart or a copy of a running node's directory. The new process must wait while a
+connection to the earlier process is open, so this node never accepts votes or acknowledgements from two processes under
+one id. If the earlier process still answers a ping, the new one is a copy. The copy lacks the original's later votes
+and entries, so it is told to exit, and stays refused even after the original has stopped. Only the process with the
+higher number is ever told to exit, so peers that disagree cannot stop both processes.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ class Acquaintances:
         """The ids of former members."""
 
     def welcomed(self, peer: str, welcome: Welcome) -> None:
-        """Check the peer that was dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
+        """Check a peer that this node dialled. Raises :class:`HandshakeRefused` or a storage error."""
         check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
         self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
         self._check_level(welcome)
         self._remember(peer, welcome.instance_id)
 
     def greeted(self, hello: Hello) -> None:
-        """Check a peer that dialled. Raises as ``welcomed`` does."""
+        """Check a peer that dialled this node. Raises the same errors as ``check_welcome``."""
         check_peer_hello(
             self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
         )
@@ -75,7 +75,7 @@ class Acquaintances:
         except LevelUnsupported as error:
             if self._on_failure is not None:
                 self._on_failure(error)
-            # Not the error itself, which would stop the peer too.
+            # Sending the LevelUnsupported error itself would stop the peer too.
             raise HandshakeRefused(f"node {self._node.node_id} is stopping: {error.message}") from error
         if self._node.levels is not None:
             self._node.levels.admit(peer.node_id, peer.supported_level, peer.boot)

@@ -42,7 +42,7 @@ def host_of(address: str) -> str:
 
 
 def is_wildcard(address: str) -> bool:
-    """Whether ``host:port`` means every interface (0.0.0.0, ::): an address to listen on, never one to hand out."""
+    """Whether the host is 0.0.0.0 or ``::``. A node can listen on such an address, but others cannot dial it."""
     host = host_of(address)
     return bool(host) and not host.strip("0.:")
 
@@ -56,8 +56,10 @@ def is_loopback(address: str) -> bool:
 
 
 def dialable(address: str, *same_machine: str) -> str:
-    """``address``, with a wildcard host replaced by the first real host among the addresses ``same_machine``.
-    Empty if there is none."""
+    """Replace a wildcard host in ``address`` with the first real host among the addresses ``same_machine``.
+
+    Returns an empty string if all of them are wildcards.
+    """
     if not is_wildcard(address):
         return address
     host = next((other.rpartition(":")[0] for other in same_machine if ":" in other and not is_wildcard(other)), "")

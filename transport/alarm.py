@@ -8,7 +8,7 @@ from collections.abc import Callable
 NEVER = 1 << 63
 _S = 1_000_000_000
 _SLACK_S = 0.002
-"""uvloop rounds its clock and delays to milliseconds. A callback that comes early sets the alarm again and spins."""
+"""uvloop rounds timers to milliseconds. Without slack, a callback could fire early and re-arm in a busy loop."""
 
 
 class Alarm:

@@ -8,7 +8,7 @@ from ..raft.ports import Randomness
 
 
 class SystemRandomness:
-    """The :class:`Randomness` of a running program."""
+    """The production implementation of :class:`Randomness`."""
 
     def __init__(self, seed: int | None = None) -> None:
         self._random = random.Random(seed)

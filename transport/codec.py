@@ -23,7 +23,7 @@ from ..raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""The largest snapshot chunk. A heartbeat may have to wait behind one."""
+"""The largest snapshot chunk. It bounds how long a chunk can delay a heartbeat."""
 
 
 class FrameType(IntEnum):
@@ -63,7 +63,7 @@ class Hello(msgspec.Struct, frozen=True):
     role: str
     """``peer`` or ``client``."""
     cluster_id: str = ""
-    """Empty from a client that takes any cluster."""
+    """Empty if a client accepts any cluster."""
     incarnation: int = 0
     node_id: str = ""
     instance_id: str = ""
@@ -78,7 +78,7 @@ class Hello(msgspec.Struct, frozen=True):
     supported_level: int = 1
     level: int = 1
     level_needs: str = ""
-    """The highest feature level that a peer supports, its cluster's level, and the version which that needs."""
+    """The sender's highest supported feature level, its cluster's level, and the version that this level needs."""
     state_digests: bool = False
     """Whether the sender accepts ``StateDigest``."""
     clocks: bool = False
@@ -101,7 +101,7 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """Accepts a :class:`Hello`, with the same fields. Clients get ``supported_level`` and those without a default."""
+    """Accepts a :class:`Hello`, with the same fields. Clients get only the required ones and ``supported_level``."""
 
     version: int
     cluster_id: str
@@ -311,7 +311,7 @@ def encode_pong(number: int) -> bytes:
 
 
 def error_of(body: ErrorBody) -> FencepostError:
-    """The error object that the other end sent, as the class of its code."""
+    """Convert an error sent by the other end to the exception class for its code."""
     kind = all_errors().get(body.code)
     if kind is None:
         # A code from a newer version. Its outcome still applies.

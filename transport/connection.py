@@ -71,7 +71,7 @@ class FramedConnection(asyncio.Protocol):
         """The write buffer drained after ``overflowed``."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not checked by isinstance: uvloop's transports are none of asyncio's classes.
+        # uvloop's transports do not inherit from asyncio's classes, so isinstance would fail.
         self._transport = cast(asyncio.Transport, transport)
         self.opened()
 

@@ -27,7 +27,7 @@ def open_files_limit() -> int:
 
 
 def ceiling(port_kind: str) -> int:
-    """The lowest descriptor that a connection to this kind of port may not keep."""
+    """Connections to this kind of port are refused if their descriptor number is this or higher."""
     limit = open_files_limit()
     # Under a very low limit the reserves shrink in proportion, or no client could connect at all.
     affordable = max(limit // 2, limit - 128)
@@ -36,7 +36,7 @@ def ceiling(port_kind: str) -> int:
 
 
 def provide_descriptors(*, connections: int, for_resources: int) -> None:
-    """Raise the soft limit and size the reserve. Only for our own processes: a host program's limit is its own."""
+    """Raise the soft limit and size the reserve. Embedded nodes do not call this: the host program sets its limit."""
     global _for_resources
     _for_resources = for_resources
     needed = connections + for_resources + RESERVED["client"]

@@ -77,7 +77,7 @@ async def dial(
             except OSError as error:
                 failure = error
             except TransportError:
-                # A certificate that fails is never a reason to fall back: the operator must see it now.
+                # Never fall back to plain TCP after a certificate failure, which the operator must see.
                 if layer is None or layer.server_speaks_tls or not credentials._allow_plain:
                     raise
                 return await _connect(make(), None, credentials, *target)

@@ -92,7 +92,7 @@ class FrameDecoder:
     def __init__(self, limit: int = HANDSHAKE_BODY_BYTES_MAX) -> None:
         self.limit = limit
         self.head_bytes = 0
-        """If not 0, a frame over the limit is no failure: it is truncated to this size."""
+        """If not 0, a frame over the limit is truncated to this size instead of causing a failure."""
         self._oversized: _Oversized | None = None
         self.failure: FrameInvalid | None = None
         self.frames = 0

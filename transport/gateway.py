@@ -15,7 +15,7 @@ class Standing(NamedTuple):
     leader: str
     """The leader's id as far as this node knows; empty for none."""
     leader_address: str
-    """Where clients reach it; empty if not known."""
+    """The leader's client address; empty if it is not known."""
     leads: bool
     """This node leads, and a quorum has followed it within its lease."""
 

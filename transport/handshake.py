@@ -50,7 +50,7 @@ class NotAMember(HandshakeRefused):
 
 
 class AlreadyRunning(DirectoryCopied):
-    """This process runs on a copy of the data directory of a node that is still running. It ends."""
+    """This process runs on a copy of the data directory of a node that is still running, and must exit."""
 
     code = "ALREADY_RUNNING"
     exit_code = 2

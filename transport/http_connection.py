@@ -1,7 +1,21 @@
-"""Serves an ASGI application with uvicorn, and adds the limits that uvicorn leaves to a reverse proxy.
+"""One HTTP connection: uvicorn's protocol, with the limits that uvicorn leaves to a reverse proxy.
 
-uvicorn parses all the input it is given, without a limit on headers, pipelining or time. A node shares its event loop
-with Raft, so each connection hands uvicorn one bounded request at a time.
+The HTTP port shares its event loop with Raft, and anyone who can reach the port can send to it. uvicorn parses all the
+input it is given, without a limit on headers, pipelining or time. One client could therefore exhaust the node's memory,
+or keep the loop busy until heartbeats are late and the leader is deposed.
+
+To prevent that, input goes into this module's own buffer, and three rules always hold. First, uvicorn receives one
+request at a time: the head only once it is complete and within the limits, then the body, and nothing more until the
+response has been written. This also keeps pipelined responses in order. Second, the buffer is bounded, because reading
+from the socket pauses while it is full. Third, a connection that is waiting for its client has a deadline, which the
+port checks by calling ``sweep``.
+
+On a public port, a connection is also untrusted until the application has authorized its request and called ``trust``.
+Untrusted input is parsed only when the port gives the connection a turn, which limits the total time that
+unauthenticated clients can take.
+
+Prepared requests are a fast path for submissions. If a request has the same head as the previous one, apart from its
+length and idempotency key, it goes straight to a handler and bypasses uvicorn and the ASGI application.
 """
 
 from __future__ import annotations
@@ -67,7 +81,7 @@ class _Wire:
         self.resume_reading = connection.resume_soon
 
     def pause_reading(self) -> None:
-        """The connection checks ``flow.read_paused`` before it feeds the parser."""
+        """Do nothing: the connection checks ``flow.read_paused`` before it feeds the parser."""
 
     def write(self, data: bytes) -> None:
         connection = self._connection
@@ -109,12 +123,12 @@ class HttpConnection(HttpToolsProtocol):
 
     @property
     def idle(self) -> bool:
-        """No complete request is being answered."""
+        """Whether the connection has no complete request that is being answered."""
         return self._receiving or not self._serving
 
     @property
     def awaits_handshake(self) -> bool:
-        """Its TLS hello has arrived, and this end has not had time for it yet."""
+        """Whether the client's TLS hello has arrived and is still queued for processing."""
         return isinstance(self.socket, ServerLayer) and self.socket.stage == 1
 
     def trust(self) -> None:
@@ -274,7 +288,7 @@ class HttpConnection(HttpToolsProtocol):
         super().on_headers_complete()
         self.headers = []  # Trailers must not become headers.
         self._receiving = self._serving = True
-        # A response that precedes the end of its request closes the connection.
+        # Restored once the body has arrived. If the response comes earlier, the connection must close.
         self._keeps, self.cycle.keep_alive = self.cycle.keep_alive, False
 
     def _check_head(self) -> None:
@@ -339,7 +353,7 @@ class HttpConnection(HttpToolsProtocol):
             if not self.cycle.response_started:
                 await problem(500, "INTERNAL", f"{type(error).__name__} while answering")(scope, receive, send)
 
-    # -- the end ------------------------------------------------------------------------------------
+    # -- closing ------------------------------------------------------------------------------------
 
     def _end(self) -> None:
         self._ending, self._serving, self._buffer = True, False, b""
@@ -373,7 +387,8 @@ class HttpConnection(HttpToolsProtocol):
         self.socket.abort()
 
     def sweep(self, now: float) -> None:
-        if self._eof and self.on_lost is not None:  # A client that has gone looks like one that is half-closed.
+        # A disconnected client looks like a half-closed one, so stop waiting for the response soon.
+        if self._eof and self.on_lost is not None:
             self._stalls = min(self._stalls, now + LINGER_S)
         if now >= self._expires and not self._ending and (self._buffer or self._receiving):
             self._reject(408, "the request did not arrive in time")

@@ -1,4 +1,4 @@
-"""An HTTP port: limits the number of connections, and the time that strangers can take from the node."""
+"""An HTTP port. It limits the number of connections, and the time spent on unauthenticated clients."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from .tls.node import NodeTls
 CONNECTIONS_MAX = 320
 SWEEP_S = 0.5
 UNTRUSTED_RATE_MAX = 500
-"""Per second: reads from connections that the application has not trusted, and replacements of such connections."""
+"""The limit per second on reads from untrusted connections, and on accepting replacements for closed ones."""
 
 _BURST_S = 0.25
 _PAUSE_S = 0.01
 _NEWCOMERS = 32
-"""Untrusted connections that are spared while an idle one can be evicted instead."""
+"""Up to this many untrusted connections are kept at the connection limit; an idle one is evicted instead."""
 _LOG = get_logger("fencepost.http")
 
 
@@ -88,7 +88,7 @@ class HttpPort(Acceptor):
         await self._wait_closed([*(connection.over for connection in self.open), *self.state.tasks])
 
     def _accept(self, listening: socket.socket) -> None:
-        """A flood waits in the kernel's queue. Accepted at once, its connections would evict each other unserved."""
+        """Leave a flood in the kernel's queue. Otherwise its connections would evict each other before being served."""
         loop, full = asyncio.get_running_loop(), len(self.open) + len(self._connecting) >= self._connections_max
         if loop.time() < self._accept_at or (full and any(each.awaits_handshake for each in self.open)):
             loop.remove_reader(listening.fileno())
@@ -114,7 +114,7 @@ class HttpPort(Acceptor):
             self._throttled.remove(connection)
 
     def throttle(self, connection: HttpConnection) -> None:
-        """Give it a turn, now or later. New connections go first, so that a flood does not delay probes."""
+        """Queue an untrusted connection for a read. New connections go first, so a flood does not delay probes."""
         if connection.new:
             self._throttled.appendleft(connection)
         else:

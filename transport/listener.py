@@ -60,7 +60,7 @@ class ClientConnection(AcceptedConnection):
         self._unwatch: Callable[[], object] = lambda: None
         self._unanswered = 0
         self._unsent: deque[list[Answer]] = deque()
-        """Not encoded until the client has room. Bounded, because no requests are read meanwhile."""
+        """Answers waiting for space in the write buffer. Bounded, because no requests are read meanwhile."""
         self._stalled_sweeps = 0
         self._unread_bytes = 0
 

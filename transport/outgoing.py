@@ -1,11 +1,11 @@
 """Two bounded send queues for a slow peer.
 
-The urgent lane holds everything but snapshot chunks. On overflow it is dropped whole, because the peer would reject the
-entries after a gap anyway.
+The urgent queue holds everything but snapshot chunks. On overflow all of it is dropped, because the peer would reject
+the entries after a gap anyway.
 
-The bulk lane holds one chunk. A newer chunk replaces it, and the sender retransmits. A chunk is written only when
-nothing urgent is queued and a pong shows that the peer has read the previous one. Kernel buffers hold megabytes, so
-only this keeps a heartbeat from waiting behind more than one chunk.
+The bulk queue holds one chunk. A newer chunk replaces it, and the sender retransmits. A chunk is written only when
+nothing urgent is queued and a pong shows that the peer has read the previous chunk. Kernel buffers hold megabytes, so
+without that rule many chunks could delay a heartbeat.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class OutgoingQueue:
 
 
 class Wire(Protocol):
-    """The connection behind the lanes."""
+    """The connection that the queues write to."""
 
     @property
     def full(self) -> bool:
@@ -65,7 +65,7 @@ class Wire(Protocol):
 
 
 class OutgoingLanes:
-    """Both lanes of one connection, which must forward ``drained`` and ``ponged``."""
+    """Both send queues of one connection. The connection must forward ``drained`` and ``ponged`` to this object."""
 
     def __init__(self, wire: Wire, *, bytes_max: int, count_max: int) -> None:
         self._wire = wire

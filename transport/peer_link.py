@@ -34,10 +34,10 @@ class PeerLimits(NamedTuple):
     """Limits of every peer link."""
 
     connect_timeout_s: float = 1.0
-    """To resolve, connect and shake hands."""
+    """The time allowed for name resolution, connecting and the handshake together."""
     ping_s: float = 0.5
     missed_pings_max: int = 4
-    """Intervals in a row without a byte from the peer after which the link is closed."""
+    """The link is closed after this many consecutive ping intervals without a byte from the peer."""
     queue_bytes_max: int = 24 * 1024 * 1024
     """More than the core keeps in flight, so that a burst to a healthy follower is not dropped."""
     queue_count_max: int = 1024
@@ -138,7 +138,7 @@ class PeerLink:
     ) -> None:
         self.peer = peer
         self.known = known
-        """The addresses to try. The last is the one on record: the log's if it has one, otherwise the file's."""
+        """The addresses to try. The last is the recorded one: from the log if it has one, otherwise from the file."""
         self.address = known[0]
         """The address of the latest connection, or the first to try."""
         self.advertised = ""
@@ -232,8 +232,8 @@ class PeerLink:
 
     def _candidates(self) -> list[str]:
         found, hello = [self.address, *self.known], self.hello
-        # A peer that has already been reached at one address while it listened on another has not moved. It is behind
-        # a proxy or NAT, which must not be bypassed.
+        # Also try the address that the peer advertises, unless the peer already advertised it while we reached it at
+        # another one. In that case it has not moved, but is behind a proxy or NAT, which must not be bypassed.
         if hello is not None and hello.peer_address and (hello.explicit or hello.peer_address != self.advertised):
             found.append(hello.peer_address)
         return list(dict.fromkeys(found))

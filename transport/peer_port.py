@@ -18,7 +18,7 @@ from .server import AcceptedConnection, Port
 
 class ArrivalOwner(LinkOwner, Protocol):
     def greeted(self, hello: Hello) -> None:
-        """Check a peer that dialled. Raises :class:`HandshakeRefused`, or an error of the storage."""
+        """Check a peer that dialled this node. Raises :class:`HandshakeRefused` or a storage error."""
 
     def arrived(self, connection: PeerConnection) -> None: ...
 
@@ -52,7 +52,7 @@ class PeerConnection(AcceptedConnection):
             raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on the peer port")
 
     def _check(self, hello: Hello) -> None:
-        # First, because the other checks name the cluster in their errors, and remember the instance.
+        # Check the certificate first: the other checks reveal the cluster id in errors, and persist the instance.
         if self._server.tls is not None and self.encrypted:
             self._server.tls.check_node(self.certificate, hello.node_id)
         self._owner.greeted(hello)

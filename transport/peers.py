@@ -33,7 +33,7 @@ class Sighting(NamedTuple):
 
     address: str
     advertised: bool
-    """The node gives this address as its own, so it is not merely one peer's route to it."""
+    """Whether the node advertises this address itself. If not, it is only one peer's route to the node."""
 
 
 class PeerTransport:
@@ -184,13 +184,13 @@ class PeerTransport:
         for task in tasks:
             task.cancel()
         if tasks:
-            # They only abort their sockets; the timeout is a safeguard.
+            # The tasks only abort their sockets; the timeout is a safeguard.
             await asyncio.wait(tasks, timeout=2.0)
         await self._port.close()
 
     @property
     def address(self) -> str:
-        """``host:port`` as bound; the real port where 0 was asked for."""
+        """The bound ``host:port``. If port 0 was requested, this has the port that was assigned."""
         return self._port.address
 
     def links(self) -> dict[str, LinkStatus]:
@@ -250,7 +250,7 @@ class PeerTransport:
         else:
             known.retired = frozenset(retired)
         if self._timer is None:
-            return  # ``start`` dials them.
+            return  # Not started yet; ``start`` will dial the peers.
         stopped = {
             peer: self._hang_up(link)
             for peer, link in list(self._links.items())
@@ -302,7 +302,7 @@ class PeerTransport:
             self.on_removed()
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
-        """Disconnect a peer and refuse its next handshake, only, with ``error``, which makes it stop."""
+        """Disconnect a peer and refuse its next handshake with ``error``, which makes it stop. Applies once."""
         self._turned_away[peer] = error
         link, arrived = self._links.get(peer), self._arrived.get(peer)
         if link is not None and link.connection is not None:

@@ -22,12 +22,12 @@ HANDSHAKES_MAX = 256
 
 
 class AcceptedConnection(FramedConnection):
-    """A connection that was accepted; ``known`` once its handshake is done."""
+    """An accepted connection. ``known`` is true once its handshake has succeeded."""
 
     known = False
     encrypted = False
     certificate: Certificate | None = None
-    """Verified. Set, like ``encrypted``, before the hello is checked."""
+    """The verified certificate, if any. It and ``encrypted`` are set before the hello is checked."""
     _layer: ServerLayer | None = None
 
     def __init__(self, server: Port) -> None:
@@ -42,11 +42,11 @@ class AcceptedConnection(FramedConnection):
 
     @property
     def group(self) -> tuple[str, int]:
-        """The connections of a flood are alike in their host and in where their handshake stops."""
+        """The remote host and the handshake stage. The connections of a flood usually share both."""
         return self._host, 0 if self._layer is None else self._layer.stage
 
     def data_received(self, data: bytes) -> None:
-        # In small parts, so that a stranger's burst of frames is not decoded beyond the first.
+        # Before the handshake, feed small parts, so that a burst of frames is rejected at its first frame.
         while not self.known and data and not self.closed:
             if not self.in_mid_frame and data[0] == HANDSHAKE_RECORD:
                 self.write(encode_refuse(TlsFailed("this port does not use TLS")))

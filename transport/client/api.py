@@ -193,7 +193,7 @@ class Client(AdminClient):
 
 
 def _checked_proposal(data: object) -> bytes:
-    """Raises :class:`CommandInvalid` for data that would spoil the frame it shares with other requests."""
+    """Raise :class:`CommandInvalid` for invalid data, which would make other requests in the same frame fail too."""
     if type(data) is not bytes:
         if not isinstance(data, bytes | bytearray | memoryview):
             raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")

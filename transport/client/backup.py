@@ -105,7 +105,7 @@ async def _leader_address(engine: Engine, timeout_s: float) -> str:
 async def save_from_node(ask: Ask, target: Target, overwrite: bool) -> Backup:
     from ...storage.backup_paths import BackupWriter  # Most clients never need the storage package.
 
-    # One thread does all the writing, so after a cancellation the cleanup runs behind the write in progress.
+    # One thread does all the writing, so after a cancellation the cleanup waits for the write in progress.
     thread = ThreadPoolExecutor(1, "fencepost-backup")
     write = partial(asyncio.get_running_loop().run_in_executor, thread)
     opened = thread.submit(BackupWriter, target, overwrite=overwrite)

@@ -21,7 +21,7 @@ class _NoReply(Exception):
 
 @dataclass
 class Call:
-    """One call across all its attempts."""
+    """One admin call, including its retries."""
 
     engine: Engine
     method: str
@@ -84,7 +84,7 @@ class Call:
 
     async def _ask(self, endpoint: Endpoint) -> Any:
         engine = self.engine
-        # A former member may have been forgotten since this call began. Nothing would close a link to it.
+        # The endpoint may have been removed since this call began. A new link to it would never be closed.
         if endpoint.link is None and not engine.closed and endpoint in engine.endpoints:
             # Other callers share the attempt, so waiting must not cancel it.
             await asyncio.wait({engine.search.connect(endpoint)})
@@ -144,7 +144,7 @@ async def call_each(
     async def ask_unlisted() -> dict[Endpoint, Any]:
         if not discover:
             return {}
-        # Half the time, so that a listed node that hangs leaves some for the others.
+        # Use half the timeout, so that a configured node that hangs leaves time to ask the discovered ones.
         for endpoint, status in (await ask(listed, "status", PROBE, timeout_s / 2)).items():
             if isinstance(status, dict) and endpoint.link is not None:
                 engine.search.heard(endpoint.link, status)

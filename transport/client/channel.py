@@ -1,4 +1,4 @@
-"""Connects a session to the cluster through a client's engine."""
+"""Sends the calls of a lease session through a client's engine."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from .requests import closed_error, no_endpoint
 from .session import Session
 
 _NOW_NS = partial(time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
-"""Counts a suspend of the host, which ``time.monotonic`` does not."""
+"""This clock keeps running while the host is suspended, unlike ``time.monotonic``."""
 
 
 class EngineChannel:
-    """Unlike :class:`~.calls.Call`, it searches for the leader only after a failure."""
+    """Keeps its link to the leader between calls, and searches for the leader again only after a failure."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

@@ -1,4 +1,4 @@
-"""A client's view of one lease: its terms, and what it may assume at a given time."""
+"""The client's side of one lease: its options, and what the holder may assume at a given time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ...raft.core.errors import CommandInvalid, FencepostError
 from ...raft.times import Duration
 
 DRIFT = 0.01
-"""The share of the TTL by which the leader's clock may run ahead of the holder's without using up the margin."""
+"""The fraction of the TTL by which the leader's clock may run ahead of the holder's within the safety margin."""
 
 
 class LeaseState(StrEnum):
@@ -27,7 +27,7 @@ class LeaseState(StrEnum):
     JEOPARDY = "jeopardy"
     """Renewals are overdue: start no new work."""
     LOST = "lost"
-    """Final."""
+    """The holder must stop working. A lost lease is never regained."""
 
 
 class Terms(NamedTuple):
@@ -41,7 +41,7 @@ class Terms(NamedTuple):
 
 
 def terms_of(scope: str, ttl_s: Duration, margin_s: Duration | None, holder: str, timeout_s: Duration | None) -> Terms:
-    """Raises :class:`CommandInvalid`."""
+    """Validate the arguments of ``lead``. Raises :class:`CommandInvalid`."""
     ttl, margin, timeout = (s.total_seconds() if isinstance(s, timedelta) else s for s in (ttl_s, margin_s, timeout_s))
     try:
         return _terms(scope, ttl, margin, holder, timeout, os.getpid())
@@ -78,7 +78,7 @@ class Claim:
     token: str = ""
     checkpoint: bytes = b""
     renewed_ns: int = 0
-    """When the last confirmed request was sent. The leader counts from some later time."""
+    """When the last confirmed renewal was sent. The leader starts the TTL later, so the holder expires first."""
     lost: str = ""
     """Why it was lost."""
     refusal: FencepostError | None = None
@@ -94,7 +94,7 @@ class Claim:
         return self.renewed_ns + self.terms.usable_ns * 3 // 4
 
     def state(self, now_ns: int) -> LeaseState:
-        """Decided by the clock, because no timer has run yet when a process resumes. Safe on any thread."""
+        """Compute the state from the clock, because timers are late after a process pause. Thread-safe."""
         if not self.lost and now_ns >= self.deadline_ns:
             self.lost = f"no renewal was confirmed for {self.terms.usable_ns / 1e9:g} s"
         if self.lost:

@@ -1,4 +1,4 @@
-"""A command as programs write it, and its conversion to what the log holds."""
+"""The public ``Command`` class, and its conversion to the form stored in the log."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from ...raft.core.errors import Busy, FencepostError, HandshakeRefused, TlsFaile
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
-"""Includes discovered endpoints: hints are outside input and need a bound."""
+"""Includes discovered endpoints, because their addresses come from the network and must be bounded."""
 
 
 class Endpoints:
@@ -37,7 +37,7 @@ class Endpoints:
         return endpoint
 
     def learn(self, address: str, cluster_id: str) -> Endpoint | None:
-        """An address that a node named. Seen from here it may belong to another cluster, which must be refused."""
+        """Add an address reported by a node. From this host it may lead to another cluster, so pin the cluster id."""
         endpoint = self.at(address)
         if endpoint is not None and not endpoint.listed:
             endpoint.cluster_id = cluster_id

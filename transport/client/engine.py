@@ -46,7 +46,7 @@ FLUSH_REQUESTS = 256
 """A queue of this length is sent immediately, so that the cluster works while the client prepares more."""
 BATCH_BYTES_MAX = 2 * 1024 * 1024
 TIMEOUT_S_MAX = 1e9
-"""Stands in for longer timeouts, such as ``math.inf``."""
+"""Longer timeouts, such as ``math.inf``, are capped at this value."""
 
 _DONE = int(AnswerStatus.DONE)
 _REFUSED = int(AnswerStatus.REFUSED)
@@ -55,7 +55,7 @@ _S = 1_000_000_000
 
 
 class Engine:
-    """The table of requests. The search decides where they go."""
+    """Holds the pending requests of one event loop. :class:`LeaderSearch` chooses the node that they are sent to."""
 
     def __init__(self, addresses: Sequence[str], options: ClientOptions) -> None:
         self.options = options
@@ -174,7 +174,7 @@ class Engine:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
-        """Drop links to older incarnations once we meet a newer one."""
+        """Check a node's handshake. If it has a newer cluster incarnation, drop the links to older ones."""
         check_welcome_to_client(self.options.cluster_id, welcome, incarnation=self._incarnation)
         link.incarnation = welcome.incarnation
         if welcome.incarnation > self._incarnation:
@@ -209,7 +209,7 @@ class Engine:
         for answer in answers:
             request = table.get(answer.request_id)
             if request is None:
-                continue  # It was answered elsewhere, or given up.
+                continue  # Another node has already answered, or the request has expired.
             if answer.status == _DONE:
                 del table[answer.request_id]
                 first = first or request
@@ -230,7 +230,7 @@ class Engine:
         if answer.status == _UNKNOWN:
             request.uncertain = True
             request.why = f"{link.endpoint.address} does not know: {answer.detail or answer.code}"
-            in_doubt = answer.state == "in-doubt"  # No node knows, so resending would not help.
+            in_doubt = answer.state == "in-doubt"  # No node knows the outcome, so resending would not help.
             if not in_doubt:
                 # The node is deposed or partitioned. A resend would wait there again for an outcome it never learns.
                 self.endpoints.move_on_from(link.endpoint)
@@ -240,7 +240,7 @@ class Engine:
         elif answer.code == "NOT_LEADER":
             self.search.not_the_leader(link, answer)
         if request.link is not link:
-            return  # It has been sent elsewhere since; that answer counts.
+            return  # The request has since been resent to another node, so wait for that node's answer.
         request.link = None
         if answer.code == "NOT_LEADER" and answer.status != _UNKNOWN:
             self._waiting.append(request)
@@ -314,7 +314,7 @@ class Engine:
         self._table.pop(request.request_id, None)
         if not request.future.done():
             request.future.set_exception(error)
-        # Its entries in the queues are skipped, because its future is done.
+        # The request may still be in a queue, where it is skipped because its future is done.
 
     async def close(self) -> None:
         """Fail all requests and close all connections."""
@@ -335,7 +335,7 @@ class Engine:
         return [*tasks, *(ending for endpoint in self.endpoints for ending in endpoint.abort())]
 
     def disown(self) -> None:
-        """In a forked child: requests and connections stay the parent's, even if the child runs the same loop."""
+        """Call in a forked child, to leave all requests and connections to the parent process."""
         self.closed = True
         for endpoint in self.endpoints:
             if endpoint.link is not None:

@@ -1,4 +1,4 @@
-"""``async with client.lead(scope) as leader``."""
+"""The holder's side of ``async with client.lead(scope) as leader``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .session import Session
 
 
 class Holding:
-    """What :class:`Leader` and :class:`SyncLeader` share. Readable from any thread."""
+    """The read-only view of a lease that :class:`Leader` and :class:`SyncLeader` share. Thread-safe."""
 
     def __init__(self, session: Session, claim: Claim) -> None:
         self._session = session
@@ -130,7 +130,7 @@ class Campaign:
                         return Leader(session, claim)
                     if terms.timeout_s == 0 and not claim.queued:
                         raise self._held()
-                    await session.release(claim)  # It expired before it was used: queue again.
+                    await session.release(claim)  # The lease expired before it was used, so queue again.
                     claim = session.request(terms, owner)
         except BaseException as error:
             failure = session.failure
@@ -159,7 +159,7 @@ class Campaign:
 
     def _cancel_body(self) -> None:
         assert self._task is not None
-        if self._task is not asyncio.current_task():  # The body has closed the client itself.
+        if self._task is not asyncio.current_task():  # It is the current task if the body itself closed the client.
             self._cancelled = self._task.cancel()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:

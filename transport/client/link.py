@@ -118,7 +118,7 @@ class ClientLink(OutgoingConnection):
         return future
 
     def disown(self) -> None:
-        """In a forked child: let go of the parent's connection without disturbing it.
+        """Call in a forked child, to give up the parent's connection without disturbing it.
 
         Closing the transport would unregister the socket from the poller that both processes share, and keeping it
         would let this process read the parent's answers. So the descriptor is pointed at an idle socket.
@@ -152,7 +152,7 @@ class Endpoint:
         """Given by the user, rather than learned from an answer."""
         self.link: ClientLink | None = None
         self.said = "not tried"
-        """The last response or failure, for ``tried``."""
+        """The last response or failure, as shown in the ``tried`` list of an error."""
         self.refusal: HandshakeRefused | None = None
         self.busy: Busy | None = None
         """Set if the node refused the last connection for lack of capacity."""
@@ -173,7 +173,7 @@ class Endpoint:
         return self._attempt is not None
 
     def line(self) -> str:
-        """One line of ``tried``."""
+        """This endpoint's line in the ``tried`` list of an error."""
         return f"{self.address}  {self.said}"
 
     def connect(
@@ -219,7 +219,7 @@ class Endpoint:
         self.not_before_ns = self._options.now_ns() + int(self.backoff.next_s() * 1e9)
 
     def abort(self) -> list[asyncio.Future[Any]]:
-        """Abort the attempt and the link. The returned futures complete without the remote end."""
+        """Abort the link and any connection attempt. The returned futures do not depend on the remote end."""
         ending: list[asyncio.Future[Any]] = []
         if self._attempt is not None:
             self._attempt.cancel()

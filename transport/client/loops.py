@@ -13,7 +13,7 @@ from .requests import closed_error
 
 
 class Engines:
-    """Thread-safe without a lock, which a fork could leave held: a loop's entry is added only by its own thread."""
+    """Each loop's entry is added only by its own thread. This avoids a lock, which a fork could leave held."""
 
     def __init__(self, make: Callable[[], Engine]) -> None:
         self._make = make
@@ -21,7 +21,7 @@ class Engines:
         # The process id covers servers that fork from C and skip Python's fork hooks.
         self._engines: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Engine, AsyncGenerator[None, None]]] = {}
         self.latest = make()
-        """The engine that the next one learns the cluster from. The first is never connected."""
+        """The newest engine, from which the next one copies its endpoints. The initial one never connects."""
         _ALL.add(self)
 
     def current(self) -> Engine:

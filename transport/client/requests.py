@@ -45,11 +45,11 @@ class Request(Struct, eq=False):
     timeout_s: float
     future: asyncio.Future[Answer]
     link: ClientLink | None = None
-    """Where it was sent and may still be answered."""
+    """The link on which the request was sent and may still be answered."""
     sweeps: int = 0
-    """How many sweeps it has waited for that answer."""
+    """The number of sweeps since the request was sent."""
     uncertain: bool = False
-    """It may have been executed. Never reset: a later refusal says nothing about an earlier attempt."""
+    """The request may have been executed. Never reset, because a later refusal does not cover an earlier try."""
     why: str = ""
     tries: int = 0
     last_code: str = ""
@@ -103,7 +103,7 @@ def failure_of(request: Request, tried: Sequence[str]) -> OutcomeUnknown:
 
 
 def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError:
-    """The error of a REFUSED answer, as the class of its code."""
+    """Convert a REFUSED answer to the exception class for its code."""
     message = answer.detail or answer.code
     tried = [f"{address}  refused it: {message}"]
     next_step = suggested("command show", request.operation_id) if answer.code == "OPERATION_ID_REUSED" else ""

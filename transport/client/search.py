@@ -25,11 +25,11 @@ SILENT_SWEEPS = 4
 HEDGE_S = 0.3
 """If connecting takes longer, the next endpoint is tried in parallel."""
 LATE_SWEEPS = 4
-"""After so many sweeps without an answer to a request, the client checks that its node still leads."""
+"""After this many sweeps without an answer to a request, the client checks that the node is still the leader."""
 PROBE_PAUSE_S = 0.1
-"""Between rounds of probes while a call waits for a leader."""
+"""The pause between rounds of probes while a call waits for a leader."""
 FULL_PAUSE_S = 0.5
-"""The same while the leader is known but refuses connections."""
+"""The pause between probes while the leader is known but has reached its connection limit."""
 MEMBERS_REFRESH_S = 10
 """How often a client that is submitting asks the leader who the members are."""
 
@@ -49,7 +49,7 @@ class SearchOwner(LinkOwner, Protocol):
         """Whether requests are queued."""
 
     def leader_confirmed(self, link: ClientLink) -> None:
-        """This node is a confirmed leader: resend overdue requests to it."""
+        """The node on ``link`` is a confirmed leader: resend overdue requests to it."""
 
     def refused_by_all(self) -> None:
         """Every endpoint refused the handshake, so waiting is pointless."""
@@ -70,10 +70,10 @@ class LeaderSearch:
         self._redirects = 0
         self._leaderless_sweeps = 0
         self._trusted_sweeps = 0
-        """Sweeps until late answers are a reason to probe again."""
+        """The number of sweeps before a late answer triggers another probe."""
         self._refresh_at_ns = 0
         self._probing: dict[Endpoint, bool] = {}
-        """Probes in flight, and whether everyone else is asked if that endpoint is no confirmed leader."""
+        """The endpoints being probed. True means: probe all others if this one is not a confirmed leader."""
         self._found: asyncio.Future[Endpoint] | None = None
 
     def link(self) -> ClientLink | None:
@@ -91,7 +91,7 @@ class LeaderSearch:
         return link
 
     def _seek(self, now: int) -> None:
-        """There is work and the target has no link: use another live one, or connect."""
+        """The presumed leader has no link: switch to a connected endpoint, or start connecting."""
         order = self.endpoints.rotation()
         for endpoint in order:
             if endpoint.link is not None:
@@ -138,7 +138,7 @@ class LeaderSearch:
         self.endpoints.move_on_from(endpoint)
 
     def lost(self, link: ClientLink) -> bool:
-        """A link has ended. False if it was not the one in use."""
+        """Handle the end of a link. Returns False if its endpoint had already dropped it."""
         endpoint = link.endpoint
         if endpoint.link is not link:
             return False
@@ -157,16 +157,16 @@ class LeaderSearch:
             silent = link.sweep()
             if silent >= SILENT_SWEEPS:
                 link.abort(f"no answer for {sweep_s * SILENT_SWEEPS:g} s")
-                # The operating system reports the end of an aborted connection a turn later.
+                # asyncio would report the aborted connection only in the next loop iteration.
                 self._owner.link_lost(link)
-                # It may be named as the leader by followers that have not noticed yet.
+                # Followers that have not noticed the failure may still name this node as the leader.
                 endpoint.not_before_ns = self._now() + 2 * _S
             elif silent:
                 link.ping(silent)
 
     @property
     def owed(self) -> bool:
-        """An answer is due on some link."""
+        """Whether any link has an unanswered request."""
         return any(endpoint.link is not None and endpoint.link.outstanding for endpoint in self.endpoints)
 
     def executed_by(self, endpoint: Endpoint, now: int) -> None:
@@ -230,8 +230,11 @@ class LeaderSearch:
         return None
 
     def sweep_requests(self, *, late: bool) -> None:
-        """Probe while requests have no leader to go to, or an answer is ``late``: a leader that is cut off from its
-        peers still answers pings. A slow effect is the usual cause, so the leader is asked alone first."""
+        """Probe if queued requests have no leader, or if an answer is ``late``.
+
+        Pings are not enough, because a leader that is cut off from its peers still answers them. A late answer usually
+        means a slow effect, so only the leader is probed at first.
+        """
         leaderless = (self._owner.waiting or self._hold_until_ns) and not self.endpoints.leader_is_full
         self._leaderless_sweeps = self._leaderless_sweeps + 1 if leaderless else 0
         self._trusted_sweeps -= 1

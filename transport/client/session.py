@@ -1,7 +1,8 @@
 """Requests, renews and releases all the leases of one client on one event loop.
 
-Each of the three has its own lane with one call in flight, which carries all leases that are due. So keep-alives are
-merged, and never queue behind contenders. Time and the network are arguments: the simulation runs this code.
+Grants, renewals and releases each have their own queue with one call in flight, which carries all leases that are due.
+Renewals are therefore batched, and never wait for requests for new leases. The clock and the network are passed in, so
+that the simulation can run this code.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ _LOG = get_logger("fencepost.client")
 ATTEMPT_S = 3.0
 """An unanswered call is repeated after this long, and sooner for the keep-alive of a short lease."""
 RELEASE_NS = 3_000_000_000
-"""How long a holder waits for its release, which then continues in the background."""
+"""How long a holder waits for its release. After that, the release continues in the background."""
 WITHDRAW_S = 0.5
-"""How long a contender that gives up waits for that release, since its process may be about to exit."""
+"""How long a contender that gives up waits to leave the queue, since its process may be about to exit."""
 CHECK_NS = 250_000_000
 """The longest sleep while there are leases. The event loop's timers do not count a suspend of the host."""
 STEP_NS = 5_000_000
@@ -78,7 +79,7 @@ class Session:
         self._listening = False
 
     def request(self, terms: Terms, owner: object = None) -> Claim:
-        """The claim is notified when it has a token or is lost. It must be released in any case."""
+        """Ask for a lease, which is notified once it has a token or is lost. The caller must always release it."""
         if self.closed:
             raise closed_error()
         if owner and terms.timeout_s is None and (held := self._held.get(terms.scope)) and held.owner is owner:
@@ -114,7 +115,7 @@ class Session:
         except TimeoutError as error:
             raise NoLeader(f"no leader answered within {timeout_s:.2g} s", next_step="fencepost status") from error
 
-    # -- lanes --------------------------------------------------------------------------------------
+    # -- call queues --------------------------------------------------------------------------------
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work, name="fencepost-leases")
@@ -163,7 +164,7 @@ class Session:
                 self._refuse(claims[0], error)
             return
         for claim in claims:
-            if claim.lost:  # It was withdrawn meanwhile, and that call may have arrived first.
+            if claim.lost:  # The lease was released during this call, and the release may have overtaken the grant.
                 self._start_release(Claim(claim.terms, claim.number, queued=True))
         self._confirm(claims, reply, sent_ns)
         for claim in claims:
@@ -177,7 +178,7 @@ class Session:
     async def _keep_alive(self, claims: list[Claim]) -> None:
         due = self._keep_alives.due
         for claim in claims:
-            del due[claim]  # Now, so that news that arrives during this call leads to another.
+            del due[claim]  # Remove it before the call, so that a change during the call triggers another renewal.
         timeout_s = min(min(claim.terms.usable_ns for claim in claims) / 3e9, ATTEMPT_S)
         sent_ns = self.now_ns()
         try:
@@ -200,7 +201,7 @@ class Session:
             self._released(claim)
 
     async def _listen(self) -> None:
-        """Renew a lease as soon as the leader has news of it. Without this, the next regular renewal would tell."""
+        """Long-poll the leader, and renew a lease as soon as it changes instead of at its next regular renewal."""
         backoff = Backoff(self.randomness)
         try:
             while self._claims:
@@ -209,8 +210,8 @@ class Session:
                     backoff.reset()
                 except FencepostError:
                     await asyncio.sleep(backoff.next_s())
-                    # News may have been missed. A holder must ask too: the cluster may come back from a backup
-                    # that lacks its lease, and give the scope to another long before the next regular renewal.
+                    # A change may have been missed, so renew all leases, including held ones. The cluster may have been
+                    # restored from a backup that lacks a lease, and could grant its scope to another client.
                     numbers = [claim.number for claim in self._claims.values() if claim.queued]
                 for number in numbers:
                     if (claim := self._claims.get(number)) and claim.queued:
@@ -220,7 +221,7 @@ class Session:
         finally:
             self._listening = False
 
-    # -- the state of claims ------------------------------------------------------------------------
+    # -- the state of leases ------------------------------------------------------------------------
 
     def _confirm(self, claims: list[Claim], reply: Reports, sent_ns: int) -> None:
         now = self.now_ns()
@@ -255,7 +256,8 @@ class Session:
         claim.renewed_ns = sent_ns
         interval_ns = claim.terms.usable_ns // 3
         due_ns = sent_ns + interval_ns
-        self._schedule(claim, due_ns - due_ns % (interval_ns // 8))  # On a grid, so that leases share calls.
+        # Round the time down, so that several leases are renewed in one call.
+        self._schedule(claim, due_ns - due_ns % (interval_ns // 8))
         if claim.token:
             claim.notify()
 

@@ -116,7 +116,8 @@ def resolve(
     layers = [("flag --{key}", flags, folder), ("environment FENCEPOST_{KEY}", variables, folder)]
     context = str(flags.get("context") or environment.get("FENCEPOST_CONTEXT") or "")
     layers += _file_layers(context, folder, environment, any("endpoints" in layer for _, layer, _ in layers))
-    # One layer supplies the whole identity: a reader's token must not be joined by the file's administrator.
+    # The identity comes from a single layer, so that a reader's token is never combined with an administrator's
+    # certificate from the file.
     identified = False
     for name, layer, base in layers:
         for key, (attribute, described) in settings.items():
@@ -146,7 +147,8 @@ def _file_layers(
         _contexts, client = _read(as_file)
         layers.append((str(as_file), client, as_file.parent))
     known: dict[str, Mapping[str, Any]] = {}
-    # Skipping an unreadable file that should name the cluster would send the command to the default endpoints.
+    # An unreadable file is skipped only if the endpoints are given elsewhere. Otherwise the command would silently go
+    # to the default endpoints.
     optional = as_file is not None or (has_endpoints and not context)
     for path in _default_files(folder, environment):
         # Unlike Path.is_file, this does not raise in a directory that the user may not search.
@@ -155,7 +157,8 @@ def _file_layers(
         known, client = _read(path)
         if context and as_file is None and context in known:
             layers.append((f"context {context} of {path}", known[context], path.parent))
-        if as_file is not None:  # That file describes another cluster, which must not get this one's credentials.
+        # The context file describes another cluster, which must not receive the default file's credentials.
+        if as_file is not None:
             client = {key: value for key, value in client.items() if key not in (*_IDENTITY, "key", "ca", "insecure")}
         layers.append((str(path), client, path.parent))
         break

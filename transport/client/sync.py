@@ -226,5 +226,5 @@ class _Worker(threading.Thread):
 
     async def _finish(self) -> None:
         await self._client.close()
-        # Closing has failed every request; their callers still have to be told.
+        # Closing has failed every request. Wait until the errors have reached the calling threads.
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)

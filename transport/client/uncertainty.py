@@ -11,10 +11,10 @@ _VERDICTS = (OperationIdReused, ResultLost, WrongState, OutcomeUnknown)
 
 
 def after_unknown(unknown: OutcomeUnknown | None, later: FencepostError) -> FencepostError:
-    """The error to raise for ``later``. ``unknown`` is the outcome of an earlier try, if there was such a try.
+    """The error to raise for ``later``. ``unknown`` is the unknown outcome of an earlier try, if there was one.
 
-    Most errors only describe the try that got them: a missing right, a limit or an expired id says nothing about what
-    an earlier try did. Only the cluster's verdict on the operation itself covers all tries.
+    Most errors describe only the try that received them: a missing right, a limit or an expired id says nothing about
+    what an earlier try did. Only an error about the command itself covers all tries.
     """
     if unknown is None or isinstance(later, _VERDICTS):
         return later

@@ -1,4 +1,4 @@
-"""Checks of one's own certificate, which find problems before another process refuses it."""
+"""Checks a process's own certificate, to find problems before another process refuses it."""
 
 from __future__ import annotations
 
@@ -49,11 +49,12 @@ def chain_warnings(own: Certificate | None, authorities: Iterable[Certificate], 
 
 
 def client_warnings(files: Files, now_s: float) -> list[str]:
-    """What expires soon among a client's certificate, its intermediates and the authorities that it trusts."""
+    """Warnings for a client's certificate, intermediates and trusted authorities that expire soon."""
     own = None
     if files.cert:
         client = files.context(server=False)
-        client.check_hostname, client.verify_mode = False, ssl.CERT_NONE  # A client's certificate cannot serve.
+        # A client's certificate is not valid for the server side of this handshake.
+        client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
         with suppress(ssl.SSLError):  # A node that refuses the certificate gives the reason.
             own = handshake_in_memory(files.context(server=True), client)
     return chain_warnings(own, authorities_of(files), now_s)

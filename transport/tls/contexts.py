@@ -43,14 +43,14 @@ class Files(NamedTuple):
     """None if the key is in ``cert``."""
 
     def stamp(self) -> object:
-        """Changes when a file is written or replaced, also behind a symbolic link."""
+        """A value that changes when a file is written or replaced. Follows symbolic links."""
         try:
             return [(each.st_ino, each.st_ctime_ns, each.st_size) for each in map(os.stat, filter(None, self))]
         except OSError:
             return None
 
     def context(self, *, server: bool, min_version: str = "1.3") -> ssl.SSLContext:
-        """Raises :class:`TlsFailed`, naming the file."""
+        """Build an SSL context. Raises :class:`TlsFailed`, which names the unusable file."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = VERSIONS[min_version]
         context.hostname_checks_common_name = False
@@ -93,7 +93,7 @@ def _reading(file: str, content: str = "certificate") -> Iterator[None]:
 
 
 def explain(error: ssl.SSLError, verified: str) -> TlsFailed:
-    """``verified`` names the certificate that this end was checking."""
+    """Convert an OpenSSL error. ``verified`` names the certificate that this end was checking."""
     if isinstance(error, ssl.SSLCertVerificationError):
         problem, next_step = _BY_VERIFY_CODE.get(error.verify_code, ("is invalid", "fencepost cert show FILE"))
         return TlsFailed(f"{verified} {problem} ({error.verify_message.rstrip('.')})", next_step=next_step)

@@ -20,7 +20,7 @@ from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer
 
-if TYPE_CHECKING:  # It logs, and structlog takes longer to import than the rest of a client.
+if TYPE_CHECKING:  # That module imports structlog, which takes longer than the rest of a client.
     from .node import NodeTls
 
 TOKEN_LENGTH_MAX = 1024
@@ -68,13 +68,13 @@ class Credentials:
         if self._files is None:
             return None
         if (stamp := self._files.stamp()) != self._stamp:
-            with suppress(TlsFailed):  # Half replaced: the next connection tries again.
+            with suppress(TlsFailed):  # The files may be half replaced; the next connection tries again.
                 self._context, self._stamp = self._files.context(server=False), stamp
         return ClientLayer(inner, self._context, host.removesuffix("."))
 
     def _introduce(self, hello: Hello, address: str, *, encrypted: bool) -> Hello:
         if self._token_file is not None and os.path.isfile(self._token_file):  # A pipe can be read only once.
-            with suppress(TlsFailed):  # Half replaced: the next connection tries again.
+            with suppress(TlsFailed):  # The file may be half written; the next connection tries again.
                 self._token = _read_token(self._token_file)
         if self._token and not (encrypted or self._insecure or is_loopback(address)):
             raise TlsFailed(
@@ -109,7 +109,8 @@ class NodeCredentials(Credentials):
     def __init__(
         self, tls: NodeTls | None, to: str = "", *, token: str = "", on_behalf_of: Certificate | None = None
     ) -> None:
-        # Only a node that accepts plain connections dials them, and whoever can read those controls it anyway.
+        # Only a node that accepts plain connections dials without TLS. An attacker who can read that traffic already
+        # controls the node, so sending the token adds no risk.
         super().__init__(token=token, insecure=True)
         self._tls = tls
         self._to = to

@@ -1,6 +1,7 @@
-"""Keeps strangers from choosing a finite-field key exchange, which takes long enough to stall the loop.
+"""Keeps clients from choosing a finite-field key exchange, which takes long enough to stall the loop.
 
-``ssl`` can allow either all groups or a single one, so the server chooses between the two by the ClientHello.
+``ssl`` can allow either all groups or a single one. The server therefore reads the ClientHello, and allows all groups
+only if OpenSSL would choose an elliptic curve.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ _FINITE_FIELD = 1
 
 
 def leads_to_a_curve(received: bytes | bytearray) -> bool:
-    """Whether the ClientHello (RFC 8446, section 4.1.2) does. False unless it is complete within the first record."""
+    """Whether OpenSSL would choose an elliptic curve for this ClientHello (RFC 8446, section 4.1.2).
+
+    False if the hello is not complete within the first record.
+    """
     try:
         record = _vector(BytesIO(received), 2, skip=3)
         hello = _vector(record, 3, skip=1)

@@ -1,7 +1,7 @@
 """TLS between a socket's transport and a protocol, on ``ssl.MemoryBIO``.
 
-The event loops' own TLS cannot share a port with plain connections or postpone a handshake, takes 256 KiB for every
-stranger, and drops the alert that tells the other end why it was rejected.
+The event loops' own TLS cannot share a port with plain connections or postpone a handshake. It also allocates 256 KiB
+for every unauthenticated connection, and drops the alert that tells the other end why it was rejected.
 """
 
 from __future__ import annotations
@@ -190,7 +190,7 @@ class ClientLayer(TlsLayer):
 
 
 def _plain_reply(data: bytes) -> FencepostError:
-    """Anyone could have sent it, so neither its text nor any code but BUSY is believed."""
+    """The error for a plaintext reply. It is unauthenticated, so its text and all codes except BUSY are ignored."""
     with suppress(FrameInvalid):
         for frame in FrameDecoder().feed(data):
             if frame.type == FrameType.REFUSE and isinstance(error_of(decode_body(*frame)), Busy):

@@ -68,7 +68,7 @@ class NodeTls:
         return self._loaded.server if leads_to_a_curve(hello) else self._loaded.single_curve_server
 
     def layer(self, inner: asyncio.Protocol, node_id: str) -> ClientLayer:
-        """Nodes know each other by id, whatever their addresses."""
+        """A TLS layer for dialling a node. The certificate is checked against the node id, not against the address."""
         loaded = self._loaded
 
         def check(layer: TlsLayer) -> None:
@@ -162,7 +162,7 @@ class NodeTls:
                 session.fail(TransportError("an authority is no longer trusted"))
 
     def recheck(self) -> None:
-        """Disconnect whoever has an expired certificate, and nodes with a revoked one."""
+        """Close connections whose certificate has expired, and connections of nodes whose certificate is revoked."""
         now_s = self._now_s()
         for session in list(self.sessions):
             found = session.certificate

@@ -1,7 +1,7 @@
 """The accepting end of TLS.
 
-Until a client is known, its input is processed in small steps within a CPU budget. That goes on after the TLS
-handshake, which anyone can complete, because a stream of tiny records is as expensive.
+Until a client has authenticated, its input is processed in small steps within a CPU budget. The budget still applies
+after the TLS handshake, because anyone can complete one and then send a costly stream of tiny records.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class HandshakeQueue:
 
     def add(self, layer: ServerLayer) -> None:
         waiting = self._by_host.setdefault(layer.host, deque())
-        # Finish what was begun, or under overload every handshake would time out half done.
+        # Handshakes in progress go first. Otherwise, under overload, all of them would time out half done.
         waiting.insert(0 if 0 < layer.steps < _USUAL_STEPS else len(waiting), layer)
         self._schedule()
 
@@ -47,7 +47,7 @@ class HandshakeQueue:
             del self._by_host[layer.host]
 
     def refund(self, layer: ServerLayer) -> None:
-        """Known clients are not throttled: all of them reconnect at once after a failover."""
+        """Return an authenticated client's cost to the budget, since all clients reconnect at once after a failover."""
         self._paid_at_s -= layer.cost_s / HANDSHAKE_SHARE
         layer.cost_s = 0.0
 
@@ -66,7 +66,7 @@ class HandshakeQueue:
         self.remove(layer := waiting[0])
         earliest_s = asyncio.get_running_loop().time() - BURST_S / HANDSHAKE_SHARE
         began_s = self._cpu_s()
-        self._scheduled = True  # The step may add itself again, and must be paid for first.
+        self._scheduled = True  # The step may queue itself again. Delay scheduling until its cost has been counted.
         try:
             layer.step()
         finally:
@@ -133,7 +133,7 @@ class ServerLayer(TlsLayer):
 
     @property
     def stage(self) -> int:
-        """How far the handshake has come: silent, waiting, begun, complete."""
+        """The handshake's progress: 0 nothing received, 1 hello queued, 2 in progress, 3 complete."""
         return bool(self._held) if self._ssl is None else 2 + self.established
 
     def step(self) -> None:
