@@ -10,6 +10,7 @@ import os
 import signal
 from collections import Counter, deque
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 
 import pytest
 
@@ -124,8 +125,8 @@ class Run:
         while (number := next(self.numbers)) < ORDERS:
             await until(lambda number=number: number < self.allowed, "the next fault")
             # Like a person, the customer orders again after an error, although the first order may exist.
-            while not await asyncio.to_thread(self.shop.order, **order_form(number)):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+            order = partial(asyncio.to_thread, self.shop.order, **order_form(number))
+            await eventually_async(order, within_s=WITHIN_S, what="an order")
             self.placed += 1
 
     async def operator(self, client):
@@ -212,10 +213,9 @@ class Run:
             if self.database.query("SELECT 1 FROM fencepost_outbox LIMIT 1"):
                 return False
             # Follow-ups are listed only once they have an index, so an unchanged log is part of the condition.
-            before = (await self.cluster.ready())["last_index"]
+            applied = (await self.cluster.ready())["applied_index"]
             unfinished = await commands(client, states=UNFINISHED)
-            await asyncio.sleep(0.3)
-            return not unfinished and (await self.cluster.ready())["last_index"] == before
+            return not unfinished and (await self.cluster.ready())["last_index"] == applied
 
         await eventually_async(idle, within_s=WITHIN_S, what="every command has ended")
 

@@ -19,6 +19,7 @@ ALLOWED: dict[str, str] = {
     "tests/cluster/test_big_snapshot.py::watch": "looks again and again, to measure gaps; nobody waits by it",
     "tests/cluster/test_incident.py::orders": "customers order at a steady pace; nobody waits by it",
     "tests/cluster/test_incident.py::phase_passes": "the time over which the provider counts requests",
+    "tests/examples/test_shop_faults.py::operator": "an operator looks at a steady pace; nobody waits by it",
     "tests/node/gated_resource.py::_travel": "the resource of the test is as slow as the test says; nobody waits by it",
     "tests/servers/http_api_program.py::act": "polls for the file with which a test releases a held request",
     "tests/embedding/test_backup.py::snapshot": "a state machine that blocks its node is what is tested",
