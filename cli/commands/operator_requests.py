@@ -27,7 +27,7 @@ from .request_batch import MakeRequest, RequestBatch
 _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
     "retry": ("committed", "retry-wait"),
-    "redrive": ("dead",),
+    "redrive": ("dead", "failed"),
     "resolve": ("in-doubt", "dead", "retry-wait"),
     "discard": ("dead",),
 }
@@ -92,17 +92,20 @@ def retry(session: Session, note: str, **selection: Any) -> None:
     examples=(
         "fencepost command redrive order-1001",
         "fencepost command redrive --resource ledger --note 'bank is back' --yes",
+        "fencepost command redrive --state failed --error 'HTTP 404' --since 1h --dry-run",
     ),
-    short_help="Retry dead letters.",
+    short_help="Retry dead letters and failed commands.",
     help="Retry a dead letter under the same id. It keeps its history and moves to the end of its lane. Dead letters "
     "of one lane keep the order in which they were submitted; if one is refused, those after it are skipped. If the "
-    "resource reports that a command was applied, it succeeds and the answer is 'resolved'." + _SELECTION_HELP,
+    "resource reports that a command was applied, it succeeds and the answer is 'resolved'. A failed command can be "
+    "redriven too, but filters select those only with --state failed." + _SELECTION_HELP,
 )
 @_selection
 @_note
 @click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
 def redrive(session: Session, note: str, not_applied: bool, **selection: Any) -> None:
-    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied), **selection)
+    states = ("dead", "failed") if selection["operation_id"] else ("dead",)
+    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied), states, **selection)
 
 
 @subcommand(
@@ -171,7 +174,7 @@ def _run(
     elif dry_run:
         rows = [found := session.ask(GetCommand(operation_id))]
         retried = verb == "resolve" and found.may_have_been_applied and found.state in _STATES["cancel"]
-        if found.state not in states and not retried:
+        if (found.state not in states and not retried) or (found.state == "failed" and not found.redrivable):
             raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}")
     else:
         _send_one(session, request, operation_id)

@@ -1,5 +1,5 @@
 """An acknowledged entry is in every later leader's log and finally on every node, and a reported outcome never changes
-(docs/lifecycle.md)."""
+unless a failed command is redriven (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -48,9 +48,17 @@ class Acknowledged(Property):
         if known.data != promise.data:
             raise self.broken(f"{_text(promise)} and {_text(known)} conflict at one index")
         if job.kind is Kind.SUBMIT and answer.status == AnswerStatus.DONE and answer.state in FINAL:
+            if job.name in self.ledger.redriven and self._is_failure(self._outcomes.get(job.name)):
+                del self._outcomes[job.name]
+            if job.name in self.ledger.redriven and self._is_failure(promise):
+                return  # ``TrueAnswers`` checks that it was true when it was asked for.
             before = self._outcomes.setdefault(job.name, promise)
             if (before.answer.state, before.answer.result) != (answer.state, answer.result):
                 raise self.broken(f"{_text(promise)}, and before that {_text(before)}")
+
+    @staticmethod
+    def _is_failure(promise: Promise | None) -> bool:
+        return promise is not None and promise.answer.state == OperationState.FAILED
 
     def _check_committed(self, promise: Promise) -> None:
         ledger, answer = self.ledger, promise.answer
@@ -89,6 +97,8 @@ class Acknowledged(Property):
             operation = replay.machine.operations.get(operation_id)
             if operation is None and replay.machine.forgotten:
                 continue  # Another property checks retention.
+            if operation_id in self.ledger.redriven and self._is_failure(promise):
+                continue
             if operation is None or (operation.state, operation.result) != (
                 promise.answer.state,
                 promise.answer.result,

@@ -13,8 +13,8 @@ from .calls import effects_of, text
 from .ledger import Ledger
 from .property import Property
 
-_NEVER = (OperationState.FAILED, OperationState.CANCELLED)
-"""States that say that a command was not applied and never will be. A dead letter may still be redriven."""
+_NOT_APPLIED = (OperationState.FAILED, OperationState.CANCELLED, OperationState.DEAD)
+"""Only a cancelled command never will be: the others may still be redriven."""
 
 
 class _Statement(NamedTuple):
@@ -35,6 +35,7 @@ class _Denial(NamedTuple):
     asked_at: int
     """The commit index when the request was sent."""
     answered_at: int
+    dead: bool
 
 
 class TrueAnswers(Property):
@@ -77,7 +78,7 @@ class TrueAnswers(Property):
         self._denials = {
             name: denial
             for name, denial in self._denials.items()
-            if denial.final and denial.answered_at <= kept_index and name not in self.ledger.unknowable
+            if not denial.dead and denial.answered_at <= kept_index and name not in self.ledger.unknowable
         }
 
     def invoked(self, invocation: Invocation) -> None:
@@ -92,8 +93,14 @@ class TrueAnswers(Property):
                 self._check_applied(told, statement)
             elif operation_id in self.ledger.unknowable:
                 continue
-            elif state in (*_NEVER, OperationState.DEAD) and not statement.may_have_been_applied:
-                denial = _Denial(told, state in _NEVER, asked_at, self.ledger.last_index)
+            elif state in _NOT_APPLIED and not statement.may_have_been_applied:
+                denial = _Denial(
+                    told,
+                    state == OperationState.CANCELLED,
+                    asked_at,
+                    self.ledger.last_index,
+                    state == OperationState.DEAD,
+                )
                 self._check_not_applied(denial, operation_id, invocation.sent_ns)
             elif statement.may_have_been_applied is False:
                 self._check_not_inherited(told, operation_id, asked_at)

@@ -35,6 +35,8 @@ class Ledger:
         """The index of the configuration that a forced recovery appended, if any."""
         self.lost_commands: list[Command] = []
         """Commands that the previous incarnation committed after the state from which this one continues."""
+        self.redriven: set[str] = set()
+        """Ids for which a redrive was committed."""
         self.unknowable: set[str] = set()
         """Ids of commands whose state may be wrong through no fault of this incarnation (docs/backup.md)."""
         self.nodes: dict[str, ObservedNode] = {}
@@ -91,6 +93,8 @@ class Ledger:
         for entry in entries:
             if entry.kind == EntryKind.NO_OP:
                 self.no_ops.setdefault(entry.term, entry.index)
+            elif _is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
+                self.redriven.add(redrive.operation_id)
             elif is_submission(entry):
                 command = decode(entry.data)
                 assert isinstance(command, Command)

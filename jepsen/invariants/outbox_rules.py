@@ -104,11 +104,14 @@ class OutboxRules(Property):
         touched = {each.index: (each, standing(each)) for each in _touched(replay, made)}
         highest = _active_token(replay, getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
+        revived = isinstance(made, Redrive) and any(_may_be_sent_again(each, replay) for each, _ in touched.values())
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
-        if isinstance(made, Dispatch):
+        if isinstance(made, Redrive):
+            self._redriven(entry, touched, replay, revived=revived)
+        elif isinstance(made, Dispatch):
             self._dispatched(entry, made, touched, highest)
         elif isinstance(made, Outcome):
             self._ended(entry, made, touched, highest, replay)
@@ -221,18 +224,22 @@ class OutboxRules(Property):
                     f"{_text(entry)}: {_told(operation, was)}, due at {operation.next_try_ns}, not {expected}"
                 )
 
+    def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool) -> None:
+        for known, was in touched.values():
+            then = was._replace(
+                state=OperationState.COMMITTED, failures=0, lost=0, place=entry.index, unsure=False, unwanted=False
+            )
+            operation = replay.machine.operations.get(known.operation_id) or known  # An archived one is a copy.
+            self._expect(entry, operation, was, then if revived or was.state is OperationState.DEAD else was)
+
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
-        """Check a cancel, redrive, discard, resolve or expiry, or the mark after a restore."""
+        """Check a cancel, discard, resolve or expiry, or the mark after a restore."""
         for operation, was in touched.values():
             token = getattr(made, "token", None)
             current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
             then = was
             if isinstance(made, Cancel) and current:
                 then = _after_cancel(entry, made, operation, was, fenced=_is_fenced(replay, operation))
-            elif isinstance(made, Redrive) and was.state is OperationState.DEAD:
-                then = was._replace(
-                    state=OperationState.COMMITTED, failures=0, lost=0, place=entry.index, unsure=False, unwanted=False
-                )
             elif isinstance(made, Discard) and was.state is OperationState.DEAD:
                 then = was._replace(state=OperationState.FAILED)
             elif isinstance(made, Resolve) and current and _is_open_to(made, was):
@@ -275,6 +282,15 @@ def _active_token(replay: Replay, resource: str) -> FencingToken:
 def _is_fenced(replay: Replay, operation: Operation) -> bool:
     active = replay.machine.tokens.get(operation.resource)
     return active is not None and active.guarantee == "fenced"
+
+
+def _may_be_sent_again(operation: Operation, replay: Replay) -> bool:
+    """A failed command may, if every attempt was answered and the last answer did not come from a record."""
+    if operation.state is not OperationState.FAILED or replay.applier.cluster.level < 3:
+        return False
+    recorded = any(each in operation.error for each in ("stored answer", "OPERATION_ID_REUSED", "LANE_SUPERSEDED"))
+    discarded = operation.history[-1].note.startswith("discarded")
+    return not (operation.unsure or operation.lost or recorded or discarded)
 
 
 def _is_over(entry: Entry, operation: Operation) -> bool:

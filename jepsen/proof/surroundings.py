@@ -36,6 +36,8 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
     def credit(attempt: Attempt) -> bytes:
         drawn = int.from_bytes(hashlib.blake2b(attempt.operation_id.encode(), digest_size=4).digest()) / (1 << 32)
         if drawn < share * PERMANENT_SHARE:
+            if attempt.number > (1, 1000)[int(drawn * 1_000_000) % 2]:  # Half of them succeed if they are redriven.
+                return b'{"rows":1}'
             raise Permanent("400")
         # Some exhaust their attempts.
         if drawn < share and attempt.number <= (1, 2, 3, 1000)[int(drawn * 1_000_000) % 4]:

@@ -6,9 +6,13 @@ arrive.
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from ...raft.core.errors import StorageError
 from ...raft.core.options import SECOND
+from ...raft.outbox.listing import Filter, scan
 from ...raft.outbox.operation import FINAL, Operation, OperationState
 from .clients import Client
 from .streams import stream
@@ -24,6 +28,16 @@ RESOLVE_AFTER_NS = 60 * SECOND
 
 Request = tuple[str, dict[str, Any]]
 """A method, and its parameters besides the id."""
+
+
+def recent_failures(node: SimNode) -> list[Operation]:
+    """The failed ones among its latest commands, resident or archived."""
+    if not any(counts[OperationState.FAILED] for counts in node.machine.counts.values()):
+        return []
+    latest = islice(scan(node.machine, Filter(states=(OperationState.FAILED,)), 0, newest_first=True), 60)
+    with suppress(StorageError):  # The node stops at the end of its next turn.
+        return [operation for _, operation, _ in latest if operation is not None]
+    return []
 
 
 class Decisions:
@@ -42,6 +56,10 @@ class Decisions:
         """
         leader = self._world.leader()
         if leader is None or self.client.job is not None:
+            return
+        if leader.machine.level >= 3 and (failed := recent_failures(leader)) and self._random() < 0.25:
+            operation_id = failed[int(self._random() * len(failed))].operation_id
+            self.client.call("command.redrive", id=operation_id, timeout_s=3.0, note="repaired")
             return
         operations = [each for each in leader.machine.in_order[-60:] if each.state not in FINAL]
         if not operations:

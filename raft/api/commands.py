@@ -69,6 +69,8 @@ class CommandDetail(CommandSummary, kw_only=True):
     next_try_ns: Int64 | None
     cancel_asked_ns: Int64 | None = None
     may_have_been_applied: bool
+    redrivable: bool = False
+    """It is a dead letter, or it has failed and may be sent again."""
     waiting_reason: str
     explanation: str = ""
     """Why it is unfinished and when it is tried next. `waiting_reason` has only reasons outside the queue."""
@@ -169,7 +171,7 @@ class RetryCommand(CommandRequest):
 
 @change("command.redrive", idempotent=False)
 class RedriveCommand(CommandRequest):
-    """Retry a dead letter. `not_applied` asserts that no attempt took effect."""
+    """Retry a dead letter or a failed command. `not_applied` asserts that no attempt took effect."""
 
     not_applied: bool = False
 

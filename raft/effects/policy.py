@@ -9,6 +9,7 @@ from enum import StrEnum
 from ..outbox.backlog import Limits
 from ..outbox.codec import OutcomeRow
 from ..outbox.operation import Operation, OperationState
+from ..outbox.revival import STORED_ANSWER
 from ..outbox.transitions import Verdict
 from ..outbox.uncertainty import UNRECORDED
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, Randomness
@@ -155,6 +156,7 @@ def judge(
         verdict = Verdict.UNHEARD if unheard else Verdict.NOT_ATTEMPTED
     elif status == AttemptStatus.FAILED:
         verdict = Verdict.IN_DOUBT if doubtful else Verdict.FAILED
+        error += STORED_ANSWER if replayed else ""
     elif status == AttemptStatus.DOUBT:
         verdict = Verdict.IN_DOUBT
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:

@@ -56,6 +56,7 @@ class Admission:
         reservation: _Reservation = {}
         refusals: dict[int, str] = {}
         stopped: dict[tuple[str, str], str] = {}
+        targets: dict[tuple[str, str], str] = {}
         undefined: set[str] | None = None
         resource, scheduled, room = None, False, _Room(0, 0)
         for position, command in enumerate(commands):
@@ -73,6 +74,9 @@ class Admission:
                     elif resource not in undefined:
                         room = _Room(0, 0)
             reason = stopped.get((resource, command.lane)) if stopped else None
+            if not reason and self._state.on_end:
+                effect = (resource, command.effect)
+                reason = targets[effect] = targets[effect] if effect in targets else self._full_target(effect)
             if not reason and room.taken < room.commands and room.taken_bytes < room.payload_bytes:
                 room.taken += 1
                 room.taken_bytes += len(command.payload)
@@ -96,6 +100,17 @@ class Admission:
         for pool, room in reservation.items():
             self._proposed[pool] += sign * room.taken
             self._proposed_bytes[pool] += sign * room.taken_bytes
+
+    def _full_target(self, effect: tuple[str, str]) -> str:
+        """Follow-ups are never refused, so the commands that would cause them are. Empty if all targets have room."""
+        for _ in self._state.on_end:
+            if (on_end := self._state.on_end.get(effect)) is None:
+                break
+            effect = (on_end.resource, on_end.effect)
+            room = self._room(on_end.resource if self._limits(on_end.resource) else UNDEFINED, False)
+            if room.commands <= 0 or room.payload_bytes <= 0:
+                return f"its follow-up has no room: {self._reason(on_end.resource, False, room)}"
+        return ""
 
     def _undefined(self) -> list[str]:
         return [name for name, pending in self._state.pending.items() if pending and not self._limits(name)]

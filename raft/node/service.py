@@ -25,6 +25,7 @@ from ..outbox.listing import operations_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ..outbox.retention import is_expired
+from ..outbox.revival import may_be_revived
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import request_failure
 from .admin.router import CallRouter
@@ -113,7 +114,9 @@ class ClientService(LoopObserver):
         authorize: Callable[[Command], None] | None = None,
         *,
         may_read: bool = False,
+        confirmed: bool = False,
     ) -> None:
+        """``may_read``: the archive may be read. ``confirmed``: the state is no older than the requests."""
         keys: list[_Key] = []
         data: list[bytes] = []
         commands: list[Command | None] = []
@@ -133,6 +136,9 @@ class ClientService(LoopObserver):
                         self._repeat(connection, SubmitRequest(request_id, wait, body))
                         continue
                     operation = archive.get(command.operation_id)
+                if operation is not None and not confirmed and may_be_revived(operation):
+                    self._repeat_when_current(connection, SubmitRequest(request_id, wait, body))
+                    continue
                 if operation is not None and operation.state is not _DEAD:
                     # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
                     # "Dead" means not applied, yet a redrive can change it. So only the log may give that answer.
@@ -183,10 +189,24 @@ class ClientService(LoopObserver):
             self._require_level("metadata", METADATA_LEVEL)
         return False
 
-    def _repeat(self, connection: Connection, request: SubmitRequest) -> None:
+    def _repeat_when_current(self, connection: Connection, request: SubmitRequest) -> None:
+        """A failed command may have been redriven since, so this node must first know that it does not lag."""
+
+        def read(_: None, error: BaseException | None) -> None:
+            if error is None:
+                self._repeat(connection, request, confirmed=True)
+                return
+            raft = self._loop.raft
+            leader = "" if raft.role is _LEADER else raft.leader
+            self.refused([(connection, request.request_id, request.wait)], "NOT_LEADER", leader)
+            self._turn_or_flush()
+
+        self.reads.read(lambda: None, read)
+
+    def _repeat(self, connection: Connection, request: SubmitRequest, *, confirmed: bool = False) -> None:
         def look_up() -> None:
             if connection not in self._gone:
-                self._submit(connection, [request], may_read=True)
+                self._submit(connection, [request], may_read=True, confirmed=confirmed)
 
         if not self._repeats.offer(look_up, (_body(request),)):
             self._overloaded(connection, [request])
@@ -376,11 +396,11 @@ class ClientService(LoopObserver):
         """Answer the clients that wait for these commands, which finished or went in doubt."""
         waiters_of, answers = self._done_waiters.pop, self._answers
         raft = self._loop.raft
-        # A node that is catching up may pass through a "dead" that had been redriven before the client asked.
+        # A node that is catching up may pass through an ending that had been redriven before the client asked.
         current = raft.role is _LEADER and self._machine.last_applied >= raft.term_start_index
         for operation in settled:
             for connection, request_id, replayed in waiters_of(operation.index, ()):
-                if operation.state is _DEAD and not current:
+                if not current and (operation.state is _DEAD or may_be_revived(operation)):
                     answers[connection].append(_unknown_answer(request_id, operation, replayed, _LAGGING))
                 elif operation.state in TERMINAL:
                     answers[connection].append(_done_answer(request_id, operation, replayed))

@@ -40,7 +40,9 @@ class Archive:
         self.skipped = 0
         """The forgotten operations at the start of the first block."""
         self.count = 0
-        """The remembered operations."""
+        """The remembered operations, including hidden ones."""
+        self.hidden: dict[tuple[int, int], str] = {}
+        """The outdated copies of failed operations that were redriven: their resource, by block number and index."""
         self.volumes: deque[Volume] = deque()
         self.loose: deque[Block] = deque()
         """The newest blocks, which are not yet joined. Each has a volume of its own, in memory."""
@@ -109,15 +111,27 @@ class Archive:
 
     def get(self, operation_id: str) -> Operation | None:
         """A copy of the operation with that id."""
-        if not self.may_hold(operation_id):
-            return None
+        found = self._find(operation_id) if self.may_hold(operation_id) else None
+        return None if found is None else self.operation(*found)
+
+    def _find(self, operation_id: str) -> tuple[int, int] | None:
+        """The number of its block, and its position there."""
         hashed = hash(operation_id)
         for other, number in _RECORD.iter_unpack(self._buckets[hashed & _BUCKET_MASK]):
             if other == hashed:
-                ids, start = self._head(number)[0].ids, self._start(number)
+                (ids, indexes, _), start = self._head(number)[0], self._start(number)
                 if operation_id in ids[start:]:
-                    return self.operation(number, ids.index(operation_id, start))
+                    position = ids.index(operation_id, start)
+                    if (number, indexes[position]) not in self.hidden:
+                        return number, position
         return None
+
+    def hide(self, operation: Operation) -> tuple[int, int]:
+        """Treat this archived operation as absent from now on. Returns its key in ``hidden``."""
+        found = self._find(operation.operation_id)
+        assert found is not None
+        self.hidden[found[0], operation.index] = operation.resource
+        return found[0], operation.index
 
     def may_hold(self, operation_id: str) -> bool:
         """Whether :meth:`get` has to read a block, which takes about a hundred times as long."""
@@ -135,13 +149,14 @@ class Archive:
     def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
         """Index, id, run and position of each remembered operation of a block."""
         head, runs = self._head(number)
-        return ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
+        members = ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
+        return (each for each in members if (number, each[0]) not in self.hidden) if self.hidden else members
 
     def __iter__(self) -> Iterator[Operation]:
         return (self.operation(number, at) for number in self.blocks for *_, at in self.members(number))
 
     def lowest_index(self) -> int:
-        """0 if it is empty."""
+        """0 if it is empty. Hidden operations count."""
         later = [self._lows[0].indexes[0]] if self._lows else []
         return min(self._front[0].indexes[self.skipped :] + later) if self.count else 0
 
@@ -168,6 +183,10 @@ class Archive:
     def oldest(self) -> Run:
         """The first remembered run. The archive must not be empty."""
         return self._front[1][self.skipped]
+
+    def oldest_key(self) -> tuple[int, int]:
+        """The key in ``hidden`` that its first operation would have. A failed operation is always a run of its own."""
+        return self.first, self._front[0].indexes[self.skipped]
 
     def forget_oldest(self) -> tuple[list[str], Block | None]:
         """Forget that run. Returns its ids, and its block if nothing of it remains."""

@@ -68,6 +68,8 @@ class Captures:
         for capture in self.active:
             if capture.ended:
                 ended = True
+            elif index not in capture.parts.get(index >> INDEX_BITS, ()):
+                continue  # It was not resident, and may have come back from the archive for a redrive.
             elif capture.drawn < index <= capture.last_index and index not in capture.kept:
                 capture.kept[index] = record_of(operation)
         if ended:

@@ -97,9 +97,13 @@ def violations(state: OutboxState) -> Iterator[str]:
 
 
 def _archive_violations(state: OutboxState, archived: list[Operation]) -> Iterator[str]:
-    if len(archived) != state.archive.count:
+    hidden = state.archive.hidden
+    if len(archived) + len(hidden) != state.archive.count:
         yield f"{len(archived)} operations are archived, but the count is {state.archive.count}"
-    if min([each.index for each in archived], default=0) != state.archive.lowest_index():
+    if (
+        min([each.index for each in archived] + [index for _, index in hidden], default=0)
+        != state.archive.lowest_index()
+    ):
         yield "the lowest archived index is wrong"
     for operation in archived:
         found = state.operations.get(operation.operation_id)
@@ -252,12 +256,12 @@ def _may_be_forgotten(old: OperationView, before: View, after: View) -> bool:
 
 
 def _change_violations(old: OperationView, new: OperationView, index: int) -> Iterator[str]:
-    if old.state in FINAL:
+    redriven = new.place != old.place
+    if old.state in FINAL and not (redriven and old.state is OperationState.FAILED):
         yield f"changed after it was {old.state}"
     if new.identity != old.identity:
         yield "its identity changed"
-    redriven = new.place != old.place
-    if redriven and (old.state, new.state, new.place) != (OperationState.DEAD, OperationState.COMMITTED, index):
+    if redriven and (old.state not in TERMINAL or (new.state, new.place) != (OperationState.COMMITTED, index)):
         yield f"its place went from {old.place} to {new.place}, and it from {old.state} to {new.state}"
     counted_less = new.failures < old.failures or new.lost < old.lost
     if new.attempt < old.attempt or (counted_less and not redriven):

@@ -21,7 +21,7 @@ AT_REST = TERMINAL | {OperationState.IN_DOUBT}
 """No attempt is scheduled, so waiting clients are answered."""
 
 FINAL = TERMINAL - {OperationState.DEAD}
-"""States with no outgoing transition. Only these operations may be forgotten."""
+"""Only these operations may be archived and forgotten. None changes again, unless a failed one is redriven."""
 
 
 class HistoryRow(NamedTuple):

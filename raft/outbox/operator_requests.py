@@ -9,6 +9,7 @@ from ..core.entry import Entry
 from .bookkeeping import FENCED, begin_change, finish_change, is_certainly_unapplied, is_current, is_fenced
 from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
 from .operation import Operation, OperationState
+from .revival import REVIVAL_LEVEL, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
 
@@ -80,13 +81,18 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Op
     operation = state.operations.get(redrive.operation_id)
     if operation is None or operation.state not in TRANSITIONS[Trigger.REDRIVE]:
         return []
+    if operation.state is _DEAD:
+        del state.dead[operation.resource][operation.index]
+    elif state.level >= REVIVAL_LEVEL and may_be_revived(operation):
+        revive(state, operation)
+    else:
+        return []
     begin_change(state, operation)
     operation.place = entry.index
     operation.failures = operation.lost = 0
     operation.deadline_ns = operation.cancel_ns = operation.finished_ns = 0
     operation.unsure = False
     operation.error = ""
-    del state.dead[operation.resource][operation.index]
     state.pending[operation.resource][operation.index] = operation
     note = f"redriven: {redrive.note}".rstrip(": ")
     finish_change(state, entry, operation, _COMMITTED, operation.attempt, operation.token, note)

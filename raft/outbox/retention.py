@@ -15,7 +15,7 @@ from ..core.entry import Entry
 from .codec import Retention
 from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
 from .state import OutboxState, Purge
-from .state_digest import operation_terms, record_term, sum_of
+from .state_digest import hidden_term, operation_terms, record_term, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
 """The count limit spares commands younger than this, because their clients may still retry."""
@@ -78,6 +78,7 @@ def forget_old(state: OutboxState) -> None:
         last_ns = ended_ns
         count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
         state.forgotten += count
+        enough -= not count  # Removing a hidden copy takes as long.
         if time_ns > state.forgotten_ids_ns:
             state.forgotten_ids_ns = time_ns
     # During a mass expiry the purge waits for the last command, which would otherwise stay for another interval.
@@ -101,10 +102,13 @@ def _last_forgotten_index(state: OutboxState) -> int:
 
 def forget_run(state: OutboxState) -> tuple[int, int]:
     """Remove the oldest archived run. Returns its length and the latest time in its ids."""
-    run = state.archive.oldest()
+    run, key = state.archive.oldest(), state.archive.oldest_key()
     ids, emptied = state.archive.forget_oldest()
     if emptied is not None:
         state.terms = sum_of(state.terms - emptied.term)
+    if state.archive.hidden.pop(key, None) is not None:  # The command itself lives on.
+        state.terms = sum_of(state.terms - hidden_term(*key))
+        return 0, 0
     state.counts[run.resource][run.state] -= run.length
     return run.length, latest_believed_ns(ids, run.submitted_ns)
 

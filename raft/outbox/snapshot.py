@@ -17,7 +17,7 @@ from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ..core.on_end import OnEnd
 from .blocks import Block
 from .codec import Activation, Retention
-from .operation import FINAL, Operation, OperationWithMetadata, as_stored
+from .operation import FINAL, Operation, OperationState, OperationWithMetadata, as_stored
 from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import operation_terms, other_terms, sum_of
@@ -70,6 +70,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     purge: Purge | None = None
     on_end: list[tuple[str, str, OnEnd]] = []
     incarnations: list[tuple[int, int]] = []
+    hidden: list[tuple[int, int, str]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -126,6 +127,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             purge=state.purge if state.purge.index else None,
             on_end=[(resource, effect, on_end) for (resource, effect), on_end in sorted(state.on_end.items())],
             incarnations=state.incarnations,
+            hidden=[(*key, resource) for key, resource in sorted(archive.hidden.items())],
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
@@ -247,6 +249,9 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.purge = additions.purge or Purge()
     state.on_end = {(resource, effect): on_end for resource, effect, on_end in additions.on_end}
     state.incarnations = additions.incarnations
+    for number, index, resource in additions.hidden:
+        state.archive.hidden[number, index] = resource
+        state.counts_of(resource)[OperationState.FAILED] -= 1  # Loading its block counts it.
 
 
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:

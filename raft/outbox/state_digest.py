@@ -44,6 +44,7 @@ _ARROW = Struct(">QQQQ").pack
 _ROW = Struct(">QQQ").pack
 _COUNTERS = Struct(">cQQQQ").pack
 _COURSE = Struct(">cQQQQQ?").pack
+_HIDDEN = Struct(">cQQ").pack
 _SUMMARY = Struct(">QQQQQQ").pack
 _encode = msgspec.msgpack.Encoder().encode
 _encode_sorted = msgspec.msgpack.Encoder(order="sorted").encode
@@ -102,6 +103,12 @@ def follow_up_term(follow_up: FollowUp) -> int:
     return crc * crc
 
 
+def hidden_term(block_number: int, index: int) -> int:
+    """The term for an archived copy that is hidden."""
+    crc = _crc_of(_HIDDEN(b"H", block_number, index))
+    return crc * crc
+
+
 def kept_row_term(operation: Operation, row: HistoryRow) -> int:
     """The :func:`row_term` of an existing history row."""
     result = operation.result if row.state == _SUCCEEDED else b""
@@ -124,6 +131,7 @@ def other_terms(state: OutboxState) -> int:
     total += sum([record_term(election) for election in state.elections])
     total += sum([record_term(activation) for activation in state.activations])
     total += sum(map(follow_up_term, state.follow_ups.values()))
+    total += sum([hidden_term(*key) for key in state.archive.hidden])
     # The default retention has no term, so sums from versions without retention stay valid.
     return total + (record_term(state.retention) if any(state.retention) else 0)
 

@@ -79,6 +79,13 @@ class OperationsByIndex(MutableMapping[int, Operation]):
             part = self.parts[index >> INDEX_BITS] = {}
         part[index] = operation
 
+    def insert(self, operation: Operation) -> None:
+        """Add an operation out of log order. Its part is replaced, so that open captures keep the old one."""
+        number = operation.index >> INDEX_BITS
+        part = {**self.parts.get(number, {}), operation.index: operation}
+        self.parts[number] = {index: part[index] for index in sorted(part)}
+        self.parts = dict(sorted(self.parts.items()))
+
     def __delitem__(self, index: int) -> None:
         part = self.parts[index >> INDEX_BITS]
         del part[index]
@@ -127,7 +134,7 @@ class Remembered(Mapping[str, Operation]):
         return operation
 
     def __len__(self) -> int:
-        return len(self._resident) + self._archive.count
+        return len(self._resident) + self._archive.count - len(self._archive.hidden)
 
     def __iter__(self) -> Iterator[str]:
         """In log order. Reads the whole archive, so a node never does this."""

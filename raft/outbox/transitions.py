@@ -10,6 +10,7 @@ An entry without a matching transition is a no-op for the operation. The rules a
     COMMITTED, RETRY_WAIT > CANCELLED        cancelled
     COMMITTED, RETRY_WAIT > DEAD             its deadline passed
     DEAD > COMMITTED | FAILED | SUCCEEDED    redriven, discarded, or found to be applied
+    FAILED > COMMITTED                       redriven (``revival``)
 
 A success is accepted in every non-final state: a fenced effect may finish before its dispatch entry commits, and a
 command may have been declared dead by mistake. A failure is accepted only in DISPATCHED.
@@ -125,7 +126,7 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
     Trigger.GIVE_UP: {_IN_DOUBT: _DEAD},
     Trigger.ABSENT: {_IN_DOUBT: _RETRY_WAIT},
     Trigger.SKIP_BACKOFF: {_RETRY_WAIT: _RETRY_WAIT},
-    Trigger.REDRIVE: {_DEAD: _COMMITTED},
+    Trigger.REDRIVE: {_DEAD: _COMMITTED, OperationState.FAILED: _COMMITTED},
     Trigger.DISCARD: {_DEAD: OperationState.FAILED},
 }
 
@@ -141,5 +142,5 @@ TAKE_OVER_BY_GUARANTEE: dict[str, Trigger] = {
 }
 """What happens to an inherited attempt without an outcome, by ``raft.ports.Guarantee`` value."""
 
-if any(before in FINAL for arrows in TRANSITIONS.values() for before in arrows):
-    raise AssertionError("a final state has an outgoing transition")
+if any(before in FINAL for trigger in Trigger if trigger is not Trigger.REDRIVE for before in TRANSITIONS[trigger]):
+    raise AssertionError("a final state has an outgoing transition other than a redrive")

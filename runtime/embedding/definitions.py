@@ -9,6 +9,7 @@ from typing import Any
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ...raft.outbox.backlog import Limits
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns
 from ...resources.common.registration import burst_of, parse_rate
@@ -77,7 +78,7 @@ class Attached:
         }
 
 
-def rate_limited(name: str, rate: str | None, burst: int | None) -> DispatchPolicy:
+def dispatch_policy(name: str, rate: str | None, burst: int | None, limits: Limits) -> DispatchPolicy:
     """Raises :class:`ConfigurationError`."""
     try:
         interval_ns = 0 if rate is None else parse_rate(rate)
@@ -85,7 +86,9 @@ def rate_limited(name: str, rate: str | None, burst: int | None) -> DispatchPoli
         raise ConfigurationError(f"resource {name!r}: {error}") from None
     if burst is not None and (not interval_ns or burst < 1):
         raise ConfigurationError(f"resource {name!r}: a burst is 1 or more, and needs a rate")
-    return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst))
+    if not all(isinstance(each, int) and each > 0 for each in limits):
+        raise ConfigurationError(f"resource {name!r}: max_pending and max_pending_bytes are whole numbers above zero")
+    return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst), limits=limits)
 
 
 def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:

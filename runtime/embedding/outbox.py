@@ -18,6 +18,7 @@ from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext
 from ...raft.logs import get_logger
 from ...raft.metadata import check_metadata
+from ...raft.outbox.backlog import Limits
 from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns, moment_ns
@@ -30,7 +31,7 @@ from ...transport.client.command import id_text
 from ..config import NodeConfiguration, retry_policy
 from ..operation_ids import new_operation_id
 from ..parts import Parts
-from .definitions import Attached, ResourceFactory, Retry, python_effect, rate_limited, runnable
+from .definitions import Attached, ResourceFactory, Retry, dispatch_policy, python_effect, runnable
 from .effects import Definer, Effect, result_type_of
 from .handle import Handle
 from .loops import Home, at_home
@@ -42,6 +43,8 @@ P = TypeVar("P")
 R = TypeVar("R")
 C = TypeVar("C", bound=ClaimHook)
 A = TypeVar("A", bound=AroundHook)
+
+_LIMITS = Limits()
 
 
 class Outbox:
@@ -78,6 +81,8 @@ class Outbox:
         activation_timeout_s: Duration = 30.0,
         rate: str | None = None,
         burst: int | None = None,
+        max_pending: int = _LIMITS.commands,
+        max_pending_bytes: int = _LIMITS.payload_bytes,
     ) -> None:
         """Add a resource whose effects are Python functions, registered with :meth:`effect`.
 
@@ -86,6 +91,7 @@ class Outbox:
         (default 23 hours, 0 for no limit); keep it below the time for which the other side remembers a key.
 
         ``rate``, such as ``"20/s"``, limits the attempts, retries included. ``burst`` of them may start at once.
+        Submissions wait while ``max_pending`` commands are unfinished, or their payloads have ``max_pending_bytes``.
 
         Raises :class:`ConfigurationError`.
         """
@@ -114,7 +120,11 @@ class Outbox:
                 around=self._around,
             )
 
-        declared = (Guarantee(guarantee), horizon_ns, rate_limited(name, rate, burst))
+        declared = (
+            Guarantee(guarantee),
+            horizon_ns,
+            dispatch_policy(name, rate, burst, Limits(max_pending, max_pending_bytes)),
+        )
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, *declared))
         self._concurrency[name] = concurrency
 
@@ -154,10 +164,12 @@ class Outbox:
         activation_timeout_s: Duration = 30.0,
         rate: str | None = None,
         burst: int | None = None,
+        max_pending: int = _LIMITS.commands,
+        max_pending_bytes: int = _LIMITS.payload_bytes,
     ) -> None:
         """Add a custom :class:`Resource`. The node calls ``make(cluster_id)`` when it starts. The other arguments are
         those of :meth:`handlers`."""
-        dispatch = rate_limited(name, rate, burst)
+        dispatch = dispatch_policy(name, rate, burst, Limits(max_pending, max_pending_bytes))
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, dispatch=dispatch))
 
     def _attach(self, name: str, attached: Attached) -> None:

@@ -55,7 +55,7 @@ async def test_a_rate_holds_commands_back(tmp_path: Path) -> None:
         await eventually_async(limited, within_s=30, what="b waits for the rate limit")
 
 
-@pytest.mark.parametrize("limit", [{"rate": "fast"}, {"burst": 5}, {"rate": "5/s", "burst": 0}])
+@pytest.mark.parametrize("limit", [{"rate": "fast"}, {"burst": 5}, {"rate": "5/s", "burst": 0}, {"max_pending": 0}])
 def test_an_invalid_rate_is_refused(limit: dict) -> None:
     with pytest.raises(ConfigurationError, match="resource 'bank'"):
         Outbox().handlers("bank", guarantee="keyed", **limit)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fencepost.raft.core.on_end import OnEnd
 from fencepost.raft.effects.policy import DispatchPolicy
 from fencepost.raft.node import admission
 from fencepost.raft.outbox.backlog import Limits
@@ -101,3 +102,13 @@ def test_a_backlog_is_reported_before_it_is_full(world):
     assert [line["percent"] for line in world.logged("backlog_near_limit")] == [75]
     world.reply(leader, "resource.resume", name="ledger")
     world.until(lambda: world.logged("backlog_shrunk"))
+
+
+def test_a_full_target_of_follow_ups_holds_back_the_commands_that_report_to_it(world):
+    leader = world.leader()
+    leader.effects.define_on_end({("other", "credit"): OnEnd("ledger", "credit", ("succeeded",))})
+    assert codes(world, commands("abc"), commands("x", "other")) == ["", "", "", ""]
+    world.until(lambda: len(leader.machine.pending["ledger"]) == 4)
+    answer = world.answer(world.submit(leader, "y", resource="other")[0])
+    assert answer.code == "BUSY"
+    assert "'ledger'" in answer.detail

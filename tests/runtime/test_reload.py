@@ -265,8 +265,8 @@ async def test_a_limit_on_unfinished_commands_follows_a_reload(alone):
     await alone.start(python("pay", more="max_pending = 1"))
     await alone.client.pause("pay")
     await alone.run("first", "pay", wait=Wait.COMMITTED)
-    with pytest.raises(Busy):
-        await alone.client.submit(Command("second", "pay", "run", "", b"1"), timeout_s=0.3)
+    with pytest.raises(Busy, match="max_pending"):
+        await alone.client.submit(Command("second", "pay", "run", "", b"1"), timeout_s=1)
     await alone.reload(python("pay", more="max_pending = 2"))
     await alone.run("second", "pay", wait=Wait.COMMITTED)
     assert (await alone.status()).resources["pay"].backlog.max_commands == 2

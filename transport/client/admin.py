@@ -199,8 +199,9 @@ class AdminClient:
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: Duration | None = None
     ) -> dict[str, Any]:
-        """Retry a dead letter under its id, at the end of its lane. ``not_applied`` asserts that no earlier attempt
-        took effect. If the resource reports it as applied, ``did`` is ``resolved``. Raises what :meth:`cancel` does."""
+        """Retry a dead letter or a failed command under its id, at the end of its lane. ``not_applied`` asserts that
+        no earlier attempt took effect. If the resource reports a dead letter as applied, ``did`` is ``resolved``.
+        Raises what :meth:`cancel` does."""
         return await self._decide(RedriveCommand(id_text(operation_id), note, not_applied), timeout_s)
 
     async def resolve(

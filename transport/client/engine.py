@@ -226,7 +226,7 @@ class Engine:
         if answer.status == _REFUSED:
             self._fail(request, refusal_of(request, answer, link.endpoint.address))
             return
-        request.last_code = answer.code
+        request.last_code, request.last_detail = answer.code, answer.detail
         if answer.status == _UNKNOWN:
             request.uncertain = True
             request.why = f"{link.endpoint.address} does not know: {answer.detail or answer.code}"

@@ -53,6 +53,7 @@ class Request(Struct, eq=False):
     why: str = ""
     tries: int = 0
     last_code: str = ""
+    last_detail: str = ""
 
 
 def too_late(request: Request, now_ns: int) -> bool:
@@ -120,10 +121,11 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
     if not endpoints.any_up:
         return no_endpoint(within, endpoints)
     if request.last_code == "BUSY":
+        why = f" ({request.last_detail})" if request.last_detail else ""
         return Busy(
-            f"the cluster was too busy to accept it {within}, so nothing was committed; safe to retry",
+            f"the cluster was too busy to accept it {within}{why}, so nothing was committed; safe to retry",
             tried=tried,
-            next_step="send fewer requests at once, or allow more time",
+            next_step="fencepost explain BUSY" if why else "send fewer requests at once, or allow more time",
         )
     kind: type[ClientError] = LeadershipLost if request.last_code == "LEADERSHIP_LOST" else NoLeader
     return (

@@ -11,7 +11,7 @@ from ....raft.outbox.operation import FINAL, OperationState
 from ....raft.outbox.state import EVENTS_KEPT
 from ....raft.ports import Guarantee, Wait
 from ...sim.clients import Client
-from ...sim.decisions import Decisions
+from ...sim.decisions import Decisions, recent_failures
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
 from ...sim.world import World
@@ -63,6 +63,7 @@ def ask_about_commands(stage: Stage, for_ns: int, name: str = "") -> None:
             return
         operations = [each for each in node.machine.in_order[-60:] if each.state not in FINAL]
         operations += 3 * [each for each in operations if each.state is OperationState.DEAD]
+        operations += recent_failures(node)
         if not operations:
             return
         operation, drawn = random.choice(operations), random.random()

@@ -26,7 +26,8 @@ from ...core.token import FencingToken
 from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, Retry, check_note, encode
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
-from ...outbox.transitions import Finding
+from ...outbox.revival import REVIVAL_LEVEL, why_final
+from ...outbox.transitions import TRANSITIONS, Finding, Trigger
 from ...outbox.uncertainty import UNRECORDED
 from ...ports import Answered, Found
 from ...values import suggested
@@ -109,12 +110,19 @@ class CommandCalls:
     @serves(RedriveCommand)
     def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
         tenure, operation, note = self._find(request)
-        if operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter can be redriven")
+        failed = operation.state is OperationState.FAILED
+        if failed and (why := why_final(operation)):
+            raise _wrong(operation, why)
+        if failed:
+            self.require_level("redriving a failed command", REVIVAL_LEVEL)
+        elif operation.state is not OperationState.DEAD:
+            raise _wrong(operation, "only a dead letter or a failed command can be redriven")
         call = self._call(request, reply, operation, "redriven")
         entry = Redrive(operation.operation_id, note)
         doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
         doubtful = doubtful or operation.rows[-1].note == UNRECORDED  # It may have been redriven before a restore.
+        if failed and operation.token is not None and operation.token.incarnation < tenure.token.incarnation:
+            doubtful = True  # The same, but failed commands are not marked.
         if not doubtful or request.not_applied:
             self._propose(call, operation, entry, "redriven")
             return
@@ -125,7 +133,7 @@ class CommandCalls:
             earlier = operation.token is None or operation.token < tenure.token
             if call.ended:
                 return
-            if operation.state is OperationState.DEAD and found is Found.NOT_APPLIED and earlier:
+            if operation.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED and earlier:
                 self._propose(call, operation, entry, "redriven")
             elif operation.state is OperationState.DEAD and answer is not None and found is Found.APPLIED:
                 fact = (operation.attempt, tenure.token, answer.result, "asked before it was redriven")
@@ -218,7 +226,7 @@ class _RequestSink(ProposalSink):
         self._call.fail(NotLeader("this node is no longer the leader: nothing was done", next_step="retry"))
 
     def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        operation = self._operation
+        operation = results[0][0] if results[0] else self._operation  # That may be a copy from the archive.
         if self._word == "cancelled" and operation.state is not OperationState.CANCELLED:
             if operation.state in TERMINAL:
                 self._call.fail(_wrong(operation, "it ended before it could be cancelled"))
@@ -261,6 +269,9 @@ def _wrong(operation: Operation, why: str, next_step: str = "") -> WrongState:
 def _redrive_unsafe(operation: Operation) -> WrongState:
     redrive = suggested("command redrive", operation.operation_id, "--not-applied")
     resolve = suggested("command resolve", operation.operation_id, "--as done --note TEXT")
+    if operation.state is OperationState.FAILED:
+        why = "it may have been redriven and applied before the cluster was restored"
+        return _wrong(operation, why, f"check the resource; if it was not applied:  {redrive}")
     return _wrong(
         operation,
         "an attempt may have been applied, and the resource may not recognise a repeat",

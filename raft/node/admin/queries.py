@@ -32,6 +32,7 @@ from ...outbox.follow_ups import find_command, follow_ups_of, origin_of
 from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
 from ...outbox.operation import TERMINAL, Operation, OperationState
+from ...outbox.revival import may_be_revived
 from ...outbox.uncertainty import incarnation_start, may_have_been_applied
 from ...values import json_or_text
 from ..loop import RaftLoop
@@ -215,6 +216,7 @@ class NodeQueries:
             next_try_ns=operation.next_try_ns or None,
             cancel_asked_ns=operation.cancel_ns or None,
             may_have_been_applied=self._may_have_been_applied(operation),
+            redrivable=operation.state is OperationState.DEAD or may_be_revived(operation),
             waiting_reason="" if operation.state in TERMINAL else self.waiting_reason(operation),
             explanation="" if operation.state in TERMINAL else self.explanation(operation),
             earliest_try_ns=self.earliest_try_ns(operation),

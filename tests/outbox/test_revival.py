@@ -1,0 +1,107 @@
+"""Redriving a failed command, whether it is resident or archived."""
+
+import pytest
+
+from fencepost.raft.outbox.codec import Discard, Redrive, Retention, Tick
+from fencepost.raft.outbox.invariants import check
+from fencepost.raft.outbox.listing import Filter, scan
+from fencepost.raft.outbox.machine import OutboxMachine
+from fencepost.raft.outbox.revival import STORED_ANSWER
+from fencepost.raft.outbox.transitions import Verdict
+
+from .script import SECOND_NS, Script
+
+
+def at_level(level):
+    script = Script()
+    script.machine.level_raised(level, 0)
+    script.activate(1, guarantee="keyed")
+    return script
+
+
+def attempt(script, name, verdict, error="HTTP 404"):
+    operation = script.machine.operations.get(name) or script.submit(name)
+    script.dispatch((operation, operation.attempt + 1))
+    script.outcome(operation, operation.attempt, verdict, error=error if verdict else "")
+
+
+def archive(script, name):
+    while name in script.machine.by_id:
+        attempt(script, f"filler-{script.index}", Verdict.SUCCEEDED)
+
+
+def restored(contents):
+    machine = OutboxMachine()
+    machine.restore(contents)
+    check(machine)
+    return machine
+
+
+def listed(machine, name):
+    return [each.state for _, each, _ in scan(machine, Filter(search=name), 0) if each]
+
+
+@pytest.mark.parametrize("archived", [False, True])
+def test_a_failed_command_comes_back_with_its_history_as_often_as_it_fails(archived):
+    script = at_level(3)
+    machine = script.machine
+    for verdict, state in ((Verdict.FAILED, "failed"), (Verdict.FAILED, "failed"), (Verdict.SUCCEEDED, "succeeded")):
+        attempt(script, "order", verdict)
+        if archived:
+            archive(script, "order")
+        assert listed(machine, "order") == [state]
+        assert len(script.write(Redrive("order", ""))) == (state == "failed")
+        copy = restored(machine.snapshot())
+        assert (copy.state_digest(), copy.state_hash()) == (machine.state_digest(), machine.state_hash())
+    assert [row.state for row in machine.operations["order"].history].count("failed") == 2
+    assert len(machine.archive.hidden) == 2 * archived
+    assert script.submit_result("order").operation.state == "succeeded"
+
+
+def test_forgetting_the_archived_copy_leaves_the_command():
+    script = at_level(3)
+    attempt(script, "order", Verdict.FAILED)
+    archive(script, "order")
+    finished = len(script.machine.operations) - 1
+    script.write(Redrive("order", ""))
+    script.write(Retention(SECOND_NS, 0))
+    script.time_ns += 10 * SECOND_NS
+    script.write(Tick())
+    machine = restored(script.machine.snapshot())
+    assert (list(machine.operations), machine.forgotten, machine.archive.hidden) == (["order"], finished, {})
+
+
+def test_a_snapshot_that_is_being_written_does_not_see_the_redrive():
+    script = at_level(3)
+    script.submit("waiting")
+    attempt(script, "order", Verdict.FAILED)
+    archive(script, "order")
+    before, contents = script.machine.state_hash(), script.machine.snapshot()
+    script.write(Redrive("order", ""))
+    attempt(script, "waiting", Verdict.SUCCEEDED)
+    archive(script, "waiting")
+    assert restored(contents).state_hash() == before
+
+
+@pytest.mark.parametrize(
+    "attempts",
+    [
+        [(Verdict.UNANSWERED, "no answer"), (Verdict.FAILED, "HTTP 404")],
+        [(Verdict.FAILED, "HTTP 402" + STORED_ANSWER)],
+        [(Verdict.FAILED, "OPERATION_ID_REUSED: it was applied with another payload")],
+        [(Verdict.DEAD, "HTTP 429")],
+    ],
+)
+def test_some_failures_are_final(attempts):
+    script = at_level(3)
+    for verdict, error in attempts:
+        attempt(script, "order", verdict, error)
+    script.write(Discard("order", ""))
+    assert script.write(Redrive("order", "")) == []
+    assert script.machine.operations["order"].state == "failed"
+
+
+def test_every_failure_is_final_below_level_3():
+    script = at_level(2)
+    attempt(script, "order", Verdict.FAILED)
+    assert script.write(Redrive("order", "")) == []
