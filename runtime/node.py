@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from typing import Any
 
+from ..raft.core.backlog_limits import Limits
 from ..raft.core.options import SECOND, Options
 from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.effects.runtime import LocalRuntime
@@ -17,7 +18,6 @@ from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock, SystemRandomness
-from ..raft.outbox.backlog import Limits
 from ..raft.outbox.codec import Retention
 from ..raft.ports import Resource
 from ..raft.principal import Certificate

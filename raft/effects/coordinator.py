@@ -10,13 +10,13 @@ from typing import Any
 from ..api import resources as api
 from ..api.health import Pause
 from ..api.method import Reply, Token, serves, to_wire
+from ..core.backlog_limits import Limits
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.on_end import OnEndByEffect
 from ..core.token import FencingToken
 from ..logs import get_logger
-from ..outbox.backlog import Limits
 from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine

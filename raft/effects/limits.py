@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ..api.status import BacklogStatus
+from ..core.backlog_limits import Limits
 from ..logs import get_logger
-from ..outbox.backlog import Backlog, Limits
+from ..outbox.backlog import Backlog
 from ..outbox.state import OutboxState
 
 _LOG = get_logger("fencepost.effects")

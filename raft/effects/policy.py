@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from ..outbox.backlog import Limits
+from ..core.backlog_limits import Limits
 from ..outbox.codec import OutcomeRow
 from ..outbox.operation import Operation, OperationState
 from ..outbox.revival import STORED_ANSWER

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from ..outbox.backlog import Limits
+from ..core.backlog_limits import Limits
 from ..outbox.codec import Command
 from ..outbox.state import OutboxState
 

@@ -13,12 +13,12 @@ from operator import itemgetter
 from typing import Any
 from weakref import WeakSet
 
+from ..core.backlog_limits import Limits
 from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, NotLeader, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
 from ..core.level import LevelTooLow
 from ..metadata import METADATA_LEVEL, without_trace
-from ..outbox.backlog import Limits
 from ..outbox.changes import Changes
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
 from ..outbox.listing import operations_at

@@ -7,18 +7,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import NamedTuple
 
 from .operation import Operation, OperationState
 
 OUTCOME_OPEN = frozenset({OperationState.DISPATCHED, OperationState.IN_DOUBT})
-
-
-class Limits(NamedTuple):
-    """The most unfinished commands that a resource may have. Scheduled commands have as much again to themselves."""
-
-    commands: int = 200_000
-    payload_bytes: int = 1 << 30
 
 
 @dataclass(slots=True)

@@ -12,10 +12,10 @@ from math import ceil
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.on_end import OnEnd
 from ...raft.core.options import SECOND
-from ...raft.outbox.backlog import Limits
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import FOREVER_NS
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import ConfigurationError
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...raft.outbox.backlog import Limits
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns
 from ...resources.common.registration import burst_of, parse_rate

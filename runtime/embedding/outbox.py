@@ -12,13 +12,13 @@ from uuid import UUID
 
 from ...raft.api.health import Health
 from ...raft.api.resources import Paused
+from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.on_end import OnEnd
 from ...raft.effects.policy import RetryPolicy
 from ...raft.handlers import EffectContext
 from ...raft.logs import get_logger
 from ...raft.metadata import check_metadata
-from ...raft.outbox.backlog import Limits
 from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns, moment_ns

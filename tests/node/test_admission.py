@@ -2,10 +2,10 @@
 
 import pytest
 
+from fencepost.raft.core.backlog_limits import Limits
 from fencepost.raft.core.on_end import OnEnd
 from fencepost.raft.effects.policy import DispatchPolicy
 from fencepost.raft.node import admission
-from fencepost.raft.outbox.backlog import Limits
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait
 
