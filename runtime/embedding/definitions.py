@@ -86,7 +86,7 @@ def dispatch_policy(name: str, rate: str | None, burst: int | None, limits: Limi
         raise ConfigurationError(f"resource {name!r}: {error}") from None
     if burst is not None and (not interval_ns or burst < 1):
         raise ConfigurationError(f"resource {name!r}: a burst is 1 or more, and needs a rate")
-    if not all(isinstance(each, int) and each > 0 for each in limits):
+    if min(limits) < 1:
         raise ConfigurationError(f"resource {name!r}: max_pending and max_pending_bytes are whole numbers above zero")
     return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst), limits=limits)
 

@@ -113,7 +113,7 @@ def test_the_table_is_the_diagram() -> None:
         ("committed", "committed"), ("retry-wait", "retry-wait"), ("dispatched", "dispatched"),
         ("committed", "in-doubt"), ("retry-wait", "in-doubt"), ("committed", "dead"), ("retry-wait", "dead"),
         ("in-doubt", "dead"), ("in-doubt", "retry-wait"), ("dead", "committed"), ("dead", "failed"),
-        ("dead", "succeeded"), ("dead", "dead"),
+        ("dead", "succeeded"), ("dead", "dead"), ("failed", "committed"),
     } == ARROWS  # fmt: skip
     assert set(TRANSITIONS) == set(Trigger)
 

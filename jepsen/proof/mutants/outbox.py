@@ -17,7 +17,7 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
 
 
 MUTANTS = (
-    _mutant("an archived id is taken for new", Archive.get, "if other == hashed:", "if False:"),
+    _mutant("an archived id is taken for new", Archive._find, "if other == hashed:", "if False:"),
     _mutant("a restart changes where blocks end", outbox_snapshot._load_archive, "head.unsealed", "0"),
     _mutant(
         "a command that is known is taken in once more",
