@@ -132,6 +132,16 @@ async def test_a_bulk_action_covers_all_pages_and_reports_refusals(page, site):
     await site.reaches("letter-2", "failed")
 
 
+async def test_a_failed_command_is_sent_again(page, site):
+    site.provider.statuses["lost-route"] = 404
+    await site.charge("lost-route")
+    await site.reaches("lost-route", "failed")
+    del site.provider.statuses["lost-route"]
+    await visit(page, site, "command", id="lost-route")
+    await confirm(page, "Resend command")
+    await site.reaches("lost-route", "succeeded")
+
+
 async def test_a_follower_explains_the_wait_and_retry_ends_it(page, site):
     site.provider.statuses["unlucky"] = 503
     await site.charge("unlucky")

@@ -22,6 +22,10 @@ const DECISIONS = [
     consequence: "It is executed again at the end of its lane, with the same id and no deadline.",
   },
   {
+    label: "Resend", verb: "redrive", states: ["failed"],
+    consequence: "It is executed again with the same id. This is refused if it may have taken effect.",
+  },
+  {
     label: "Cancel", verb: "cancel", states: ACTIVE,
     consequence: "No further attempt will start. One that is already running may still take effect. "
       + "This cannot be undone.",
@@ -37,14 +41,14 @@ const note = (label = "Note (optional)", required = false) =>
 const choice = (label, attributes) => h("label.choice", h("input", attributes), label);
 const decide = async (id, verb, body) => post(`commands/${segment(id)}/${verb}`, body);
 
-export function commandActions(cluster, { id, state, may_have_been_applied: unsure }) {
+export function commandActions(cluster, { id, state, redrivable, may_have_been_applied: unsure }) {
   const dead = state === "dead";
   const button = ({ label, verb, consequence, ...more }) => action(cluster, {
     label: `${label} command`,
     question: [`${label} `, code(id), "?"],
     consequence,
     fields: more.fields ?? (() => [
-      label === "Redrive"
+      verb === "redrive"
         && choice("I checked that no earlier attempt took effect", { type: "checkbox", name: "not_applied" }),
       note(),
     ]),
@@ -53,7 +57,7 @@ export function commandActions(cluster, { id, state, may_have_been_applied: unsu
   });
   const finding = (value, label) => choice(label, { type: "radio", name: "as", value, required: true });
   return [
-    DECISIONS.filter((each) => each.states.includes(state)).map(button),
+    DECISIONS.filter((each) => each.states.includes(state) && (state !== "failed" || redrivable)).map(button),
     (dead || state === "in-doubt" || (ACTIVE.includes(state) && unsure)) && button({
       label: "Resolve",
       verb: "resolve",
