@@ -15,7 +15,7 @@ from fencepost.runtime.config_file import load
 from fencepost.storage.identity import DataDirectory
 from fencepost.transport.client.settings import resolve
 
-from ..runtime.test_config import GOOD, LEDGER
+from ..runtime.config_helpers import GOOD, LEDGER
 from .running import run, run_json
 
 

@@ -11,7 +11,7 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.config_file import load
 from fencepost.transport.client.settings import resolve
 
-from ..runtime.test_config import GOOD, LEDGER
+from ..runtime.config_helpers import GOOD, LEDGER
 from .running import PROGRAM, environment, run
 
 SCHEMA = "-- Zürich\nCREATE TABLE t(a)\n"

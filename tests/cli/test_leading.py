@@ -17,8 +17,8 @@ from fencepost import SyncClient
 from fencepost.jepsen.cluster.local import LocalCluster
 
 from ..waiting import eventually
+from .main_helpers import examples_of
 from .running import PROGRAM, environment, run, run_json, start
-from .test_main import examples_of
 
 pytestmark = [pytest.mark.endure, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 

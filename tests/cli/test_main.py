@@ -28,10 +28,11 @@ from fencepost.raft.core.errors import FencepostError
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.proxy.settings import ProxySettings
 
-from ..runtime.test_config import GOOD, LEDGER
+from ..runtime.config_helpers import GOOD, LEDGER
 from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
+from .main_helpers import examples_of
 from .nodes import CLUSTER, THREE, Cluster, unused_address
 from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, start
 
@@ -72,17 +73,6 @@ SPECIFIED = {
 
 def test_the_commands_of_this_version_are_there() -> None:
     assert {" ".join(path) for path, found in every_command() if not isinstance(found, FencepostGroup)} == SPECIFIED
-
-
-def examples_of(path: tuple[str, ...]) -> list[str]:
-    result = run(*path, "--help")
-    assert result.exit_code == 0
-    assert run(*path, "-h").stdout == result.stdout
-    head, _, rest = result.stdout.partition("\n\n")
-    title, *examples = head.splitlines()
-    assert title == "Examples:"
-    assert rest.startswith("Usage: fencepost")
-    return [example.strip() for example in examples]
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from fencepost.cli.commands.member_file import shared_tables
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.config_file import load
 
-from ..runtime.test_config import GOOD, LEDGER
+from ..runtime.config_helpers import GOOD, LEDGER
 from .nodes import Cluster
 from .running import run, run_json
 

@@ -9,8 +9,8 @@ from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.raft.core.errors import Busy
 from fencepost.raft.ports import Wait
 
+from ..cluster.operating_helpers import HANDLER, shell
 from ..cluster.support import FAST, LEDGER, credit, fencepost
-from ..cluster.test_operating import HANDLER, shell
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 

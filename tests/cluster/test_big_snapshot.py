@@ -12,8 +12,8 @@ from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 
+from .drain_helpers import elections, missed
 from .support import LEDGER, Load, audit, endless
-from .test_drain import elections, missed
 
 pytestmark = pytest.mark.servers
 

@@ -9,6 +9,7 @@ import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster, until
 
+from .drain_helpers import elections, missed
 from .support import LEDGER, Load, audit, endless, endpoints, fencepost
 
 pytestmark = pytest.mark.servers
@@ -22,23 +23,6 @@ heartbeat = "100ms"
 ELECTION_TIMEOUT_S = 1.5
 GAP_MAX_S = 3.0
 """Two election timeouts."""
-
-
-def elections(cluster: LocalCluster) -> list[tuple[int, str]]:
-    """(term, node) of every leadership, by the nodes' own logs."""
-    return sorted(
-        (line["term"], node)
-        for node in cluster.nodes
-        if cluster.log_path(node).exists()
-        for line in cluster.log_lines(node)
-        if line.get("event") == "role changed" and line["role"] == "leader"
-    )
-
-
-def missed(cluster: LocalCluster) -> list[dict[str, Any]]:
-    """Log lines of followers that had heard no leader for an election timeout."""
-    lines = [line for node in cluster.nodes for line in cluster.log_lines(node)]
-    return [line for line in lines if line.get("event") == "role changed" and line["role"] == "pre-candidate"]
 
 
 async def leaderless_s(cluster: LocalCluster, node: str, term: int) -> float:

@@ -13,19 +13,10 @@ from fencepost.raft.core.errors import FencepostError, Outcome
 from fencepost.raft.outbox.codec import Command
 from fencepost.transport.client.api import Client
 
+from .members_helpers import SMALL
 from .support import FAST, LEDGER, Load, Ran, audit, credit, endless, endpoints, fencepost, unfinished
 
 pytestmark = pytest.mark.servers
-
-SMALL = """
-[snapshots]
-entries = 150
-retained = 20
-chunk = "4KiB"
-[storage]
-segment = "64KiB"
-"""
-"""Snapshots soon and often, and a log that is soon too short for a new node."""
 
 
 async def command(cluster: LocalCluster, *words: str) -> Ran:

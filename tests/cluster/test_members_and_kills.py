@@ -13,8 +13,8 @@ from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.core.errors import FencepostError
 from fencepost.transport.client.api import Client
 
+from .members_helpers import SMALL
 from .support import FAST, LEDGER, Load, audit, endless
-from .test_members import SMALL
 
 pytestmark = pytest.mark.servers
 

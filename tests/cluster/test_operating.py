@@ -1,7 +1,6 @@
 """An operator's commands against real nodes."""
 
 import asyncio
-import shlex
 import shutil
 import subprocess
 
@@ -13,14 +12,9 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.cluster_files import client_address
 
+from .operating_helpers import HANDLER, shell
 from .support import FAST, LEDGER, credit, fencepost
 
-HANDLER = """
-def send(context, payload):
-    from pathlib import Path
-    with open(Path(__file__).parent / "up" / "sent", "a") as sent:
-        print(context.operation_id, file=sent)
-"""
 MAIL = """
 [resources.mail]
 kind = "python"
@@ -29,17 +23,6 @@ guarantee = "naked"
 allow_duplicates = true
 on_dead = "block"
 """
-
-
-def shell(folder):
-    """Runs a command line in ``folder`` and checks its exit code."""
-
-    async def run(line, code=0):
-        ran = await fencepost(*shlex.split(line.strip().removeprefix("fencepost ")), cwd=folder)
-        assert ran.code == code, ran
-        return ran
-
-    return run
 
 
 async def eventually(run, line, text):

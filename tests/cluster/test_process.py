@@ -12,7 +12,7 @@ from fencepost.jepsen.cluster.local import node_command, until
 from fencepost.transport.address import parse_address
 
 from ..own_network import in_own_network
-from ..transport.test_listener import HELLO, bodies
+from ..transport.listener_helpers import HELLO, bodies
 from .support import FAST, LEDGER, credit, fencepost
 
 pytestmark = pytest.mark.servers

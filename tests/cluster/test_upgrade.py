@@ -20,7 +20,7 @@ from fencepost.transport.tls.credentials import NodeCredentials
 from ..deploy.files import tool
 from ..house.tree import ROOT
 from ..transport.certificates import Pki
-from ..transport.test_tls import greet
+from ..transport.tls_helpers import greet
 from .support import FAST, LEDGER, audit, command, unfinished
 
 pytestmark = pytest.mark.endure

@@ -24,7 +24,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.core.level import LevelTooLow
 from fencepost.runtime.http.metrics import scrape
 from tests.embedding.support import counting
-from tests.house.test_benchmarks import run
+from tests.house.benchmarks_helpers import run
 from tests.waiting import eventually_async
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
 
 import pytest
 
@@ -16,16 +14,8 @@ from fencepost.raft.core.state import RaftState
 from fencepost.raft.core.step import Raft
 
 from . import test_append_entries, test_authority, test_election, test_log, test_replication, test_scenarios
+from .planted_helpers import Fault
 from .planting import planted
-
-
-class Fault(NamedTuple):
-    name: str
-    function: Callable[..., Any]
-    line: str
-    fault: str
-    found_by: Callable[[], None]
-
 
 FAULTS = (
     # -- elections

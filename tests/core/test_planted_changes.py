@@ -37,8 +37,8 @@ from . import (
     test_snapshots,
     test_transfer,
 )
+from .planted_helpers import Fault
 from .planting import planted
-from .test_planted import Fault
 
 pytestmark = pytest.mark.endure
 

@@ -11,20 +11,13 @@ from fencepost.raft.core.configuration import Change, ChangeKind, Configuration,
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import Accepted, Refused, Role, Transition
 from fencepost.raft.core.messages import PreVoteResponse, RequestVote, RequestVoteResponse
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import MILLISECOND
 
 from .cluster import Cluster
 from .lone import FIVE, THREE, Lone, entries
+from .scenarios_members_helpers import QUICK, TIMEOUT, is_settled
 
 VOTER, LEARNER, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE
-TIMEOUT = 150 * MILLISECOND
-QUICK = Options(
-    election_timeout=TIMEOUT,
-    heartbeat_interval=40 * MILLISECOND,
-    stall_bound=TIMEOUT,
-    commit_notice_delay=5 * MILLISECOND,
-    transfer_timeout=TIMEOUT,
-)
 
 
 def cluster(*names: str, seed: int = 1) -> Cluster:
@@ -151,15 +144,6 @@ def replacing() -> Cluster:
     assert isinstance(world.change("n1", *REPLACE), Accepted)
     assert world.raft("n1").configuration.is_joint
     return world
-
-
-def is_settled(world: Cluster) -> bool:
-    """Somebody leads who has committed in its term and knows of no unfinished change."""
-    leader = world.leader()
-    if leader is None or world.raft(leader).commit_index < world.raft(leader).term_start_index:
-        return False
-    configuration = world.raft(leader).committed_configuration()
-    return configuration == world.raft(leader).configuration and not configuration.is_joint
 
 
 def settle(world: Cluster, what: str) -> None:

@@ -14,11 +14,8 @@ from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
 from fencepost.resources.common.ledger import StoredFence
 
-from ..node.world import ELECTION_S, ResourceSpec, SimNode, World
-
-
-def activation(node: SimNode, resource: str = "ledger") -> str:
-    return str(node.effects.status()[resource]["activation"])
+from ..node.world import ELECTION_S, ResourceSpec, World
+from .activation_helpers import activation
 
 
 def test_authority_is_never_valid_again() -> None:

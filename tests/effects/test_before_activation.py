@@ -13,9 +13,9 @@ from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.definitions import check_definitions
 
 from ..node.world import ResourceSpec, World
-from ..runtime.test_config import GOOD, read
+from ..runtime.config_helpers import GOOD, read
 from ..waiting import eventually_async
-from .test_activation import activation
+from .activation_helpers import activation
 
 RESOURCE = '[resources.r]\nkind = "sqlite"\npath = "r.db"\neffects.e.sql = "SELECT 1"\n'
 

@@ -15,6 +15,7 @@ from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Attempt, Guarantee, Wait
 
 from ..node.world import POLICY, ResourceSpec, SimNode, World
+from .dispatch_helpers import executed
 
 SECOND = 1_000_000_000
 NAMES = ("n1", "n2", "n3")
@@ -35,10 +36,6 @@ def script(faults: dict[str, list[Exception]]) -> dict[str, Callable[[Attempt], 
         return b'{"rows":1}'
 
     return {"credit": credit}
-
-
-def executed(world: World, resource: int = 0) -> list[str]:
-    return [operation.operation_id for operation in world.specs[resource].store.operations]
 
 
 def hold(world: World, where: str) -> SimNode:

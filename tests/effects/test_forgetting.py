@@ -14,7 +14,7 @@ from fencepost.raft.ports import Wait
 
 from ..core.planting import planted
 from ..node.world import ResourceSpec, SimNode, World
-from .test_operator_requests import executed, failing
+from .operator_requests_helpers import executed, failing
 
 S = 1_000_000_000
 WINDOW = Retention(2 * S, 0)

@@ -7,7 +7,7 @@ from fencepost.raft.effects.policy import STEP_DOWNS_MAX, ActivationPolicy
 from fencepost.raft.ports import AnswerStatus, Wait
 
 from ..node.world import ResourceSpec, World
-from .test_activation import activation
+from .activation_helpers import activation
 
 BOUND_S = 5.0
 SOON = ActivationPolicy(timeout_ns=int(BOUND_S * 1e9))

@@ -18,7 +18,7 @@ from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatu
 
 from ..node.gated_resource import QueryableResource
 from ..node.world import ResourceSpec, SimNode, World
-from .test_operator_requests import S, executed, failing
+from .operator_requests_helpers import S, executed, failing
 
 SLOWLY = RetryPolicy(backoff_ns=S, backoff_max_ns=S)
 DONE: dict[str, Any] = {"as": "done"}

@@ -9,33 +9,15 @@ import pytest
 from fencepost.raft.core.errors import CommandInvalid, NotFound, NotLeader, WrongState
 from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
-from fencepost.raft.handlers import Retryable
 from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, SubmitRequest, Wait
 
 from ..core.planting import planted
 from ..node.world import ResourceSpec, SimNode, World
+from .operator_requests_helpers import S, executed, failing
 
-S = 1_000_000_000
 POLICY = RetryPolicy(max_attempts=2, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
-
-
-def failing(times: dict[str, int]) -> dict[str, Any]:
-    """An effect that is refused so many times, by operation id."""
-
-    def credit(attempt: Attempt) -> bytes:
-        left = times.get(attempt.operation_id, 0)
-        if left:
-            times[attempt.operation_id] = left - 1
-            raise Retryable("503")
-        return b'{"rows":1}'
-
-    return {"credit": credit}
-
-
-def executed(world: World) -> list[str]:
-    return [operation_id for _, operation_id in world.specs[0].store.effects]
 
 
 def timed(world: World, leader: SimNode, name: str, *, not_before_ns: int = 0, deadline_ns: int = 0) -> None:

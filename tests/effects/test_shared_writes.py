@@ -10,7 +10,7 @@ from fencepost.raft.outbox.operation import Operation, OperationState
 from fencepost.raft.ports import Guarantee, Wait
 
 from ..node.world import ResourceSpec, World
-from .test_dispatch import executed
+from .dispatch_helpers import executed
 
 
 def busy_leader(world):

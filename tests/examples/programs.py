@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
-from tests.house.test_docs import free_distance
+from tests.house.docs_helpers import free_distance
 from tests.house.tree import ROOT, example_files
 
 _PORT = re.compile(r"127\.0\.0\.1:(\d+)")

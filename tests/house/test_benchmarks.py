@@ -5,27 +5,16 @@ from __future__ import annotations
 import asyncio
 import importlib
 import json
-import os
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from .benchmarks_helpers import run
 from .tree import ROOT
 
 pytestmark = pytest.mark.endure
-
-
-def run(*arguments: str) -> str:
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "src"), "BENCH_OTHERS_MAX": "1"}
-    finished = subprocess.run(
-        [sys.executable, "-m", *arguments], cwd=ROOT, env=environment, capture_output=True, text=True, timeout=240
-    )
-    assert finished.returncode == 0, finished.stderr
-    return finished.stdout
 
 
 def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None:

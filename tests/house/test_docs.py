@@ -5,10 +5,8 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import random
 import re
 import signal
-import socket
 import subprocess
 import sys
 import tomllib
@@ -21,6 +19,7 @@ import pytest
 from fencepost.resources.registry import built_in_kinds
 
 from ..cli.running import run
+from .docs_helpers import free_distance
 from .documents import RUN, SHOWN, Block, Command, blocks, commands, matches
 from .tree import ROOT, example_files
 
@@ -190,20 +189,6 @@ def end_session(leader: int) -> None:
         os.killpg(leader, signal.SIGKILL)
     except ProcessLookupError:
         return
-
-
-def free_distance(ports: set[int]) -> int:
-    """How far to move `ports` so that all are free. Workers get separate ranges, below that of test clusters."""
-    start = 3_000 + 2_000 * (int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 4)
-    for distance in random.SystemRandom().sample(range(start, start + 700, 10), 50):
-        with contextlib.ExitStack() as held:
-            try:
-                for port in ports:
-                    held.enter_context(socket.create_server(("127.0.0.1", port + distance)))
-            except OSError:
-                continue
-            return distance
-    raise AssertionError(f"no room to move {sorted(ports)} to")
 
 
 def _page(page: Path) -> Any:

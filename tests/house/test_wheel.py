@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import site
-import subprocess
-import sys
 import venv
 import zipfile
 from pathlib import Path
 
 import pytest
 
-from .tree import FOLDERS, ROOT, copy_sources, package_files
+from .tree import FOLDERS, ROOT, package_files
+from .wheel_helpers import OWNERS_MODULES, run
+from .wheel_helpers import owner as owner
+from .wheel_helpers import wheel as wheel
 
 pytestmark = pytest.mark.endure
 
@@ -23,68 +22,6 @@ RUN_AGAINST_WHEEL = (
     *("tests/storage/test_contract.py", "tests/transport/test_framing.py", "tests/transport/test_codec.py"),
 )
 """Something of every folder below the command line, quick enough to run twice."""
-
-STEP_TIMEOUT_S = 240
-
-OWNERS_MODULES = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen", "tests")
-"""Names that an owner may well use himself."""
-
-
-def run(*command: str | Path, cwd: Path, **variables: str) -> str:
-    """Run to the end and return what it printed; fail with all of it when it failed."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "COV_"))}
-    done = subprocess.run(
-        [str(part) for part in command],
-        cwd=cwd,
-        env={**kept, **variables},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-        timeout=STEP_TIMEOUT_S,
-    )
-    if done.returncode != 0:
-        pytest.fail(f"{command[0]} {command[1]} ... exited with {done.returncode}:\n{done.stdout}", pytrace=False)
-    return done.stdout
-
-
-@pytest.fixture(scope="session")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Built from a copy, with the setuptools at hand, so that no index is needed."""
-    place = tmp_path_factory.mktemp("build")
-    sources = copy_sources(place / "sources")
-    # Without --wheel or --sdist, `build` makes the wheel from the sdist and not from the tree.
-    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", place / "dist", sources, cwd=place)
-    (built,) = (place / "dist").glob("*.whl")
-    return built
-
-
-@pytest.fixture(scope="session")
-def owner(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A fresh environment with the wheel in it, beside the owner's own modules. Its interpreter."""
-    place = tmp_path_factory.mktemp("owner") / "venv"
-    venv.create(place, symlinks=True)
-    python = place / "bin" / "python"
-    packages = Path(run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))", cwd=place).strip())
-    for name in OWNERS_MODULES:
-        (packages / f"{name}.py").write_text("OWNER = 'not fencepost'\n")
-    run(
-        sys.executable,
-        "-m",
-        "pip",
-        "--python",
-        python,
-        "install",
-        "--no-index",
-        "--no-deps",
-        "--no-compile",
-        wheel,
-        cwd=place,
-    )
-    # The dependencies are lent by the environment that runs the tests. A line in a .pth file adds a
-    # folder without reading the .pth files in it, so an editable fencepost there stays out of reach.
-    (packages / "lent.pth").write_text("".join(f"{path}\n" for path in site.getsitepackages()))
-    return python
 
 
 def test_the_wheel_holds_the_modules_of_the_folders_and_nothing_else(wheel: Path) -> None:

@@ -9,7 +9,7 @@ from fencepost.jepsen.checkers import Append, Judgement, Model, Operation, Regis
 from .building import append, apply, done, info, judge, read, write
 from .objects import KINDS
 from .oracle import explains, linearizable
-from .test_oracle import small
+from .oracle_helpers import small
 
 
 def test_the_operation_the_order_and_the_state() -> None:

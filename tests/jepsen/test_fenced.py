@@ -8,7 +8,7 @@ from fencepost.jepsen.checkers import Fenced, FenceProperty, Operation, Verdict,
 from fencepost.raft.core.token import FencingToken
 
 from .building import apply, done, fail, info, judge
-from .test_oracle import small
+from .oracle_helpers import small
 
 LEGAL = {
     "nothing happened": (),

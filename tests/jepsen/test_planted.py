@@ -21,7 +21,7 @@ from ..core.planting import planted
 from . import test_append, test_explanation, test_fenced, test_register, test_settle
 from .building import judge
 from .objects import KINDS
-from .test_oracle import compare, near, small
+from .oracle_helpers import compare, near, small
 
 pytestmark = pytest.mark.endure
 

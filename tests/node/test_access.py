@@ -10,7 +10,7 @@ from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import ProposeRequest, SubmitRequest, Wait
 from fencepost.raft.principal import ANONYMOUS, Certificate, Unauthenticated, make_token, token_hash
 
-from .test_snapshots import SMALL
+from .snapshots_helpers import SMALL
 from .world import FakeConnection, World
 
 

@@ -6,8 +6,8 @@ from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.raft.core.messages import InstallSnapshot
 from fencepost.raft.ports import AnswerStatus
 
-from .test_backup import draw, state_of
-from .test_snapshots import SMALL, Network, work
+from .backup_helpers import draw, state_of
+from .snapshots_helpers import SMALL, Network, work
 from .world import World
 
 

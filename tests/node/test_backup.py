@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.sim.registers import Registers
 from fencepost.raft.api.log import PAGE_ENTRIES
 from fencepost.raft.core.configuration import decode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
@@ -16,24 +15,8 @@ from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Wait
 
+from .backup_helpers import draw, state_of
 from .world import OPTIONS, SimNode, World
-
-
-def draw(world: World, node: SimNode, session: str) -> bytes:
-    pieces: list[bytes] = []
-    while True:
-        part = world.reply(node, "snapshot.next", session=session, sequence=len(pieces))
-        pieces.append(part["data"])
-        if part["last"]:
-            world.reply(node, "snapshot.end", session=session)
-            return b"".join(pieces)
-
-
-def state_of(contents: bytes, last_index: int) -> OutboxMachine:
-    machine = OutboxMachine()
-    applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: Registers()})
-    applier.adopt(applier.prepare([contents]), last_index)
-    return machine
 
 
 def replayed(node: SimNode, last_index: int) -> OutboxMachine:

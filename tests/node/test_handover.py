@@ -11,7 +11,7 @@ from fencepost.raft.core.messages import TimeoutNow
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
 
-from .test_snapshots import Network
+from .snapshots_helpers import Network
 from .world import ELECTION_S, ResourceSpec, SimNode, World
 
 

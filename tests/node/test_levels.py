@@ -17,8 +17,8 @@ from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.runtime.assembly import Settings
 from fencepost.storage.identity import DataDirectory
 
-from .test_members import add
-from .test_snapshots import SMALL, work
+from .members_helpers import add
+from .snapshots_helpers import SMALL, work
 from .world import World
 
 LATER = "feature level 4, which needs fencepost 9.9"

@@ -13,16 +13,13 @@ from fencepost.raft.core.events import Refused, Transition
 from fencepost.raft.core.messages import AppendEntries
 from fencepost.raft.ports import AnswerStatus, Wait
 
-from .test_snapshots import SMALL, Network, work
-from .world import ELECTION_S, SimNode, World
+from .members_helpers import add
+from .snapshots_helpers import SMALL, Network, work
+from .world import ELECTION_S, World
 
 
 def voters(world: World) -> set[tuple[str, ...]]:
     return {node.raft.configuration.voters for node in world.up()}
-
-
-def add(world: World, leader: SimNode, node: str, **others: Any) -> Any:
-    return world.reply(leader, "member.add", node=node, address=f"{node}:1", **others)
 
 
 def test_a_new_node_catches_up_as_a_learner_and_becomes_a_voter_by_itself() -> None:

@@ -12,7 +12,7 @@ from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.options import MILLISECOND, SECOND
 from fencepost.raft.handlers import Retryable
 
-from .test_snapshots import SMALL
+from .snapshots_helpers import SMALL
 from .world import POLICY
 
 

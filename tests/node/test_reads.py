@@ -12,7 +12,7 @@ from fencepost.raft.core.messages import AppendEntries, ReadIndex
 from fencepost.raft.node.reads import Consistency
 from fencepost.raft.ports import AnswerStatus, Wait
 
-from .test_snapshots import Network
+from .snapshots_helpers import Network
 from .world import ELECTION_S, OPTIONS, FakeConnection, SimNode, World
 
 

@@ -2,56 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from fencepost.raft.core.configuration import Change, ChangeKind
-from fencepost.raft.core.events import ReadReady, ReadRefused, Refused, Role, RoleChange, TransferEnded
+from fencepost.raft.core.events import ReadReady, ReadRefused, Role, RoleChange, TransferEnded
 from fencepost.raft.core.messages import AppendEntries
 from fencepost.raft.core.step import NEVER
 from fencepost.raft.node.waiters.reads import Reads
 from fencepost.raft.node.waiters.transfers import Transfers
 from fencepost.raft.ports import Wait
 
-from .test_snapshots import Network
+from .requests_helpers import Sink
+from .snapshots_helpers import Network
 from .world import ELECTION_S, FakeConnection, World
-
-
-class Sink:
-    """``ReadSink``, ``TransferSink`` and ``ChangeSink`` that collects; hearing twice is an error."""
-
-    def __init__(self) -> None:
-        self.heard = ""
-
-    def _hear(self, what: str) -> None:
-        assert not self.heard, f"heard {self.heard}, then {what}"
-        self.heard = what
-
-    def ready(self) -> None:
-        self._hear("ready")
-
-    def refused(self, why: Any) -> None:
-        self._hear(f"refused {why.code if isinstance(why, Refused) else why}".rstrip())
-
-    def expired(self) -> None:
-        self._hear("expired")
-
-    def done(self, leader: str, term: int) -> None:
-        self._hear(f"done {leader} {term}")
-
-    def ended(self, reason: str) -> None:
-        self._hear(f"ended {reason}")
-
-    def unknown(self) -> None:
-        self._hear("unknown")
-
-    def committed(self, index: int, term: int) -> None:
-        self._hear("committed")
-
-    def lost(self) -> None:
-        self._hear("lost")
-
 
 # -- the whole node -----------------------------------------------------------------------------------
 

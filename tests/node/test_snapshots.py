@@ -2,52 +2,22 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable
-from itertools import pairwise
 
 import pytest
 
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.core.errors import StorageError, StorageFormatUnknown, StorageFull
-from fencepost.raft.core.messages import AppendEntries, InstallSnapshot, Message
+from fencepost.raft.core.messages import InstallSnapshot
 from fencepost.raft.core.options import Options
 from fencepost.raft.node.runner import Completion
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import AnswerStatus, Wait
 
-from .world import ELECTION_S, OPTIONS, FakeConnection, SimNode, World
+from .snapshots_helpers import SMALL, Network, work
+from .world import ELECTION_S, FakeConnection, SimNode, World
 
-SMALL = dataclasses.replace(OPTIONS, snapshot_entries=20, retained_entries=5, chunk_bytes=500)
 HEARTBEAT_S = SMALL.heartbeat_interval / 1e9
-
-
-class Network:
-    """Stands in for the network and notes what passes."""
-
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._carry = world.carry
-        self.seen: list[tuple[float, str, str, Message]] = []
-        self.drops: Callable[[str, str, Message], bool] = lambda source, to, message: False
-        world.carry = self.carry  # type: ignore[method-assign]
-
-    def carry(self, source: str, to: str, message: Message) -> None:
-        self.seen.append((self._world.outside.time(), source, to, message))
-        if not self.drops(source, to, message):
-            self._carry(source, to, message)
-
-    def snapshots_begun(self) -> list[Snapshot]:
-        return [each.snapshot for *_, each in self.seen if isinstance(each, InstallSnapshot) and each.offset == 0]
-
-    def longest_silence(self, source: str, to: str) -> float:
-        """The longest time between two appends on a link."""
-        times = [at for at, a, b, each in self.seen if (a, b) == (source, to) and isinstance(each, AppendEntries)]
-        return max(after - before for before, after in pairwise(times))
-
-
-def work(world: World, node: SimNode, first: int, count: int) -> None:
-    world.done(node, *[f"op{number}" for number in range(first, first + count)])
 
 
 def left_behind(world: World, *, count: int = 40) -> tuple[SimNode, SimNode]:

@@ -37,7 +37,7 @@ from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.raft.node.step_executor import StepExecutor
 
 from ..core.planting import planted
-from .test_requests import Sink
+from .requests_helpers import Sink
 from .world import OPTIONS
 
 MEMBERS = Configuration(("n1", "n2"))

@@ -5,17 +5,17 @@ import random
 import pytest
 
 from fencepost.raft.core.contents import Contents
-from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox import archive, blocks, bookkeeping, lifecycle, listing, retention, sealing, snapshot
-from fencepost.raft.outbox.codec import Command, Dispatch, Outcome, Retention, Tick, encode
+from fencepost.raft.outbox.codec import Command, Dispatch, Outcome, Retention, Tick
 from fencepost.raft.outbox.invariants import check, view
 from fencepost.raft.outbox.listing import Filter, operations_at, scan
 from fencepost.raft.outbox.machine import OutboxMachine, SubmitResult
 
 from ..core.planting import planted
-from .test_walk import RESOURCES, Walk
+from .archive_helpers import finish, write
+from .walk_helpers import RESOURCES, Walk
 
 MINUTE_NS = 60 * 10**9
 
@@ -145,26 +145,6 @@ def test_purges_keep_replicas_equal_and_lose_no_remembered_command(seed):
 def test_many_random_logs():
     for seed in range(4, 40):
         compare(seed)
-
-
-def write(machine, *entries, time_ns=0):
-    first, time_ns = machine.last_applied + 1, time_ns or machine.cluster_time_ns + 1
-    logged = [Entry(index, 1, EntryKind.OUTBOX, time_ns, encode(each)) for index, each in enumerate(entries, first)]
-    return machine.apply_batch(logged)
-
-
-def finish(machine, count, batch=5, payload=b"{}"):
-    """Run commands to their success. Each is named after its index."""
-    token = FencingToken(1, 1)
-    for _ in range(count // batch):
-        indexes = range(machine.last_applied + 1, machine.last_applied + 1 + batch)
-        write(
-            machine,
-            *[Command(f"op{index}", "ledger", "credit", "", payload) for index in indexes],
-            Dispatch("ledger", token, [(index, 1) for index in indexes]),
-            Outcome("ledger", token, [(index, 1, 0, b"1", "", 0) for index in indexes]),
-        )
-    return machine
 
 
 def test_the_bytes_of_both_levels_are_fixed():

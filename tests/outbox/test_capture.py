@@ -19,7 +19,7 @@ from fencepost.raft.outbox.snapshot import CHUNK_BYTES
 
 from ..core.planting import planted
 from .script import Script
-from .test_walk import STEPS, Walk
+from .walk_helpers import STEPS, Walk
 
 
 @pytest.fixture

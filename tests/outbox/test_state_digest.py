@@ -19,7 +19,7 @@ from fencepost.raft.outbox.transitions import Verdict
 
 from ..core.planting import planted
 from .script import Script
-from .test_walk import STEPS, Walk
+from .walk_helpers import STEPS, Walk
 
 
 def walked(seed: int) -> Walk:

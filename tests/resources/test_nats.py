@@ -15,7 +15,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.raft.ports import AttemptWithMetadata
 from fencepost.resources.nats.settings import EffectSettings, Settings
 
-from ..runtime.test_config import GOOD, problems
+from ..runtime.config_helpers import GOOD, problems
 from ..servers.cutting import way_to
 from ..servers.nats import NatsServer
 from ..servers.program import running

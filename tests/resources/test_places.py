@@ -2,64 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import cast
 
 import pytest
 
-from fencepost.raft.ports import Answered, AttemptStatus, Found, QueryableResource
+from fencepost.raft.ports import AttemptStatus, Found
 from fencepost.resources.postgres.adapter import Dedupe
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server
 from ..servers.redis import RedisServer, redis, redis_server
 from ..servers.s3 import S3Server, s3, s3_server
 from .file_subjects import FileSubject
+from .places_helpers import KEPT, NOT_APPLIED, UNKNOWN, after_ten, forgets
 from .s3_subjects import S3Subject
 from .server_subjects import PostgresSubject, RedisSubject
 from .subjects import MemorySubject, SqliteSubject, Subject, attempt, token
 
 __all__ = ["postgres", "postgres_server", "redis", "redis_server", "s3", "s3_server"]
-
-UNKNOWN = Answered(Found.UNKNOWN)
-NOT_APPLIED = Answered(Found.NOT_APPLIED)
-KEPT = 4
-
-
-@asynccontextmanager
-async def after_ten(resource: object) -> AsyncIterator[QueryableResource]:
-    """A leader that has claimed, and ten commands of one lane at every tenth index."""
-    async with AsyncExitStack() as closing:
-        opened = cast(QueryableResource, resource)
-        await opened.open()
-        closing.push_async_callback(opened.close)
-        await opened.claim(token(2), "n2")
-        for number in range(1, 11):
-            await opened.execute(token(2), "n2", [attempt(f"k{number}", number * 10, cents=number, lane="k")])
-        yield opened
-
-
-async def forgets(subject: Subject, resource: object) -> None:
-    async with after_ten(resource) as opened:
-        assert opened.dedupes_by_place
-        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
-        assert await opened.query(attempt("k2", 20, cents=2, lane="k")) == UNKNOWN
-        assert await opened.query(attempt("never", 25, lane="k")) == UNKNOWN, (
-            "below, it is the same as what was applied"
-        )
-        assert await opened.query(attempt("never", 95, lane="k")) == NOT_APPLIED
-        assert await opened.query(attempt("never", 110, lane="k")) == NOT_APPLIED
-        (again,) = await opened.execute(token(2), "n2", [attempt("k2", 20, cents=2, lane="k", number=2)])
-        assert again.status is AttemptStatus.DOUBT
-        # At a new place it is a new command: why nobody may redrive what may have been applied.
-        (moved,) = await opened.execute(token(2), "n2", [attempt("k2", 120, cents=2, lane="k", number=3)])
-        assert (moved.status, moved.replayed) == (AttemptStatus.SUCCEEDED, False)
-        assert subject.world().count("k2") == 2
-        # An index of another incarnation says nothing about the place of what was forgotten.
-        await opened.claim(token(1, incarnation=2), "n2")
-        assert await opened.query(attempt("never", 130, lane="k")) == UNKNOWN
-        assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
 
 
 async def keeps(subject: Subject, resource: object) -> None:

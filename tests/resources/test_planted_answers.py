@@ -15,10 +15,10 @@ from fencepost.resources.common.claim import Claim
 
 from ..core.planting import planted
 from .file_subjects import FileSubject
+from .places_helpers import KEPT, forgets
+from .pruning_helpers import check_fence_and_incarnation, check_forgetting
 from .query_contract import QueryContract
 from .subjects import SqliteSubject
-from .test_places import KEPT, forgets
-from .test_pruning import check_fence_and_incarnation, check_forgetting
 
 
 @asynccontextmanager

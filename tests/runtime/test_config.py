@@ -12,30 +12,11 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.ports import Guarantee
 from fencepost.resources.python.adapter import PythonResource
 from fencepost.resources.registry import built_in_kinds
-from fencepost.runtime.config import NodeConfiguration, definitions_digest
+from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.config_file import load
 from fencepost.runtime.definitions import check_definitions, make_resources
 
-GOOD = """\
-[cluster]
-id = "c1"
-[node]
-id = "n1"
-data_dir = "n1"
-peer = "127.0.0.1:7001"
-client = "127.0.0.1:7101"
-[peers]
-n2 = "127.0.0.1:7002"
-n3 = "[::1]:7003"
-"""
-
-LEDGER = """\
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-[resources.ledger.effects.credit]
-sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
-"""
+from .config_helpers import GOOD, LEDGER, problems, read
 
 MAIL = """\
 [resources.mail]
@@ -44,18 +25,6 @@ handler = "shop.effects:send_mail"
 guarantee = "naked"
 allow_duplicates = true
 """
-
-
-def read(tmp_path: Path, text: str, *overrides: str, **environment: str) -> NodeConfiguration:
-    path = tmp_path / "n1.toml"
-    path.write_text(text)
-    return load(path, overrides=overrides, environment=environment)
-
-
-def problems(tmp_path: Path, text: str, *overrides: str, **environment: str) -> list[str]:
-    with pytest.raises(ConfigurationError) as raised:
-        read(tmp_path, text, *overrides, **environment)
-    return [line.removeprefix(f"{tmp_path}/") for line in raised.value.tried]
 
 
 def test_the_least_configuration_and_its_defaults(tmp_path: Path) -> None:

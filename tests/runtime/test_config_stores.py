@@ -15,7 +15,7 @@ from fencepost.resources.s3.adapter import S3Resource
 from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.definitions import check_definitions, make_resources
 
-from .test_config import GOOD, problems, read
+from .config_helpers import GOOD, problems, read
 
 FILE = """\
 [resources.files]

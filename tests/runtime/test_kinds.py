@@ -19,7 +19,7 @@ from fencepost.runtime.definitions import check_definitions, make_resources
 
 from ..house.documents import blocks
 from ..house.tree import ROOT
-from .test_config import GOOD, LEDGER, problems, read
+from .config_helpers import GOOD, LEDGER, problems, read
 
 KINDS = built_in_kinds()
 PAGES = ROOT / "docs" / "resources"

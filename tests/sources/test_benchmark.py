@@ -1,6 +1,6 @@
 import pytest
 
-from ..house.test_benchmarks import run
+from ..house.benchmarks_helpers import run
 from ..servers.program import require
 
 pytestmark = [pytest.mark.endure, pytest.mark.servers]

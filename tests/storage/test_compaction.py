@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-from pathlib import Path
 
 import pytest
 
@@ -16,13 +15,11 @@ from fencepost.storage.reader import read_log
 from fencepost.storage.segments import HEADER_BYTES, decode_segment_header, segment_name
 from fencepost.storage.standing import LogState
 
+from .compaction_helpers import LOG, TrimmedMeanwhile, format_1
 from .crashes import crash_at_every_step
 from .world import ROOT, Log, entries, label, open_log, opened, recover
 
-LOG = ROOT / "log"
 SEGMENT_BYTES = 1100
-FORMAT_1 = Path(__file__).parent / "format_1"
-"""A data directory as version 1 of segments and manifest wrote it: three segments, 9 entries."""
 
 
 def segment_files(disk: SimDisk) -> list[str]:
@@ -231,21 +228,6 @@ def test_s10_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> 
                 read_log(ROOT, disk)
 
 
-class TrimmedMeanwhile(SimDisk):
-    """A disk on which another process goes on, once, between looking for a file and reading it."""
-
-    def __init__(self, before: SimDisk, after: SimDisk, at: str) -> None:
-        super().__init__()
-        self.top = before.top
-        self.after = after
-        self.at = at
-
-    def read(self, path: Path) -> bytes:
-        if path.name == self.at:
-            self.top = self.after.top
-        return super().read(path)
-
-
 def test_a_reader_beside_a_log_that_is_trimmed_is_not_misled() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
@@ -332,21 +314,6 @@ def test_writes_that_reset_or_compact_too_much_are_refused_at_once() -> None:
 
 
 # -- the version before -------------------------------------------------------------------------------
-
-
-def format_1() -> SimDisk:
-    disk = SimDisk()
-    disk.make_directory(ROOT.parent)
-    disk.make_directory(ROOT)
-    disk.make_directory(LOG)
-    for path in sorted(FORMAT_1.rglob("*")):
-        if path.is_file():
-            target = ROOT / path.relative_to(FORMAT_1)
-            disk.open(target, create=True).close()
-            disk.poke(target, path.read_bytes())
-    for directory in (ROOT.parent.parent, ROOT.parent, ROOT, LOG):
-        disk.sync_directory(directory)
-    return disk
 
 
 HELD = [*entries(1, 3, size=100), *entries(4, 6, term=2, size=100), *entries(7, 8, term=2, size=300)]

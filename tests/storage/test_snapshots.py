@@ -23,20 +23,13 @@ from fencepost.storage.reader import read_snapshot
 from fencepost.storage.snapshot_files import Owner, encode_header, parse_snapshot_name, snapshot_name
 from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
 
+from .compaction_helpers import TrimmedMeanwhile, format_1
 from .crashes import crash_at_every_step
-from .test_compaction import TrimmedMeanwhile, format_1
+from .snapshots_helpers import open_store
 from .world import ROOT, label, label_of, open_directory, opened, recover
 
 FOLDER = ROOT / "snapshots"
 CONTENTS = b"contents of a snapshot, " * 60
-
-
-def open_store(disk: SimDisk) -> FileSnapshotStore:
-    directory = open_directory(disk)
-    try:
-        return FileSnapshotStore.open(directory)
-    finally:
-        directory.close()
 
 
 def with_snapshots(*indexes: int) -> SimDisk:

@@ -14,7 +14,7 @@ from fencepost.storage.volumes import VolumeFiles
 from ..core.planting import planted
 from . import saved
 from .crashes import crash_at_every_step
-from .test_snapshots import open_store
+from .snapshots_helpers import open_store
 from .world import label
 
 SIZE = 600

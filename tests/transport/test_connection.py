@@ -9,28 +9,7 @@ from fencepost.transport.codec import encode_ping, encode_pong
 from fencepost.transport.connection import GATHERED_BYTES_MAX, STUCK_FRAME_SWEEPS, FramedConnection
 from fencepost.transport.framing import encode_frame
 
-
-class FakeTransport(asyncio.Transport):
-    def __init__(self) -> None:
-        super().__init__()
-        self.writes: list[bytes] = []
-        self.closing = False
-        self.aborted = False
-
-    def write(self, data: Any) -> None:
-        self.writes.append(bytes(data))
-
-    def is_closing(self) -> bool:
-        return self.closing
-
-    def close(self) -> None:
-        self.closing = True
-
-    def abort(self) -> None:
-        self.closing = self.aborted = True
-
-    def get_write_buffer_size(self) -> int:
-        return 0
+from .connection_helpers import FakeTransport
 
 
 class Sink(FramedConnection):

@@ -16,7 +16,7 @@ from fencepost.transport.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder,
 from fencepost.transport.oversized import split_oversized
 
 from ..damage import flipped
-from .test_listener import HELLO, Guarded, bodies, self_of
+from .listener_helpers import HELLO, Guarded, bodies, self_of
 from .world import FakeNode, RawClient, command
 
 

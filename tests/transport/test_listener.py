@@ -3,59 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.core.messages import PreVote
 from fencepost.raft.ports import Answer, AnswerStatus, SubmitRequest
 from fencepost.transport import codec, listener
 from fencepost.transport.acceptor import Acceptor
 from fencepost.transport.client.api import Client
 from fencepost.transport.codec import Hello
-from fencepost.transport.framing import FrameDecoder, encode_frame
 from fencepost.transport.handshake import hello_of_client, hello_to_peer
 
-from ..damage import flipped
+from .listener_helpers import HELLO, STRANGERS, Guarded, bodies, self_of
 from .peer_world import FakeResolver
 from .samples import local_node
-from .world import DEADLINE_S, FakeNode, Lines, RawClient, command, silent, unused_address
-
-HELLO = codec.encode_hello(hello_of_client())
-
-
-def bodies(data: bytes) -> list[Any]:
-    return [codec.decode_body(t, b) for t, b in FrameDecoder(1 << 26).feed(data)]
-
-
-class Guarded(FakeNode):
-    """A node with tight limits and a log that is kept."""
-
-    def __init__(self, **limits: Any) -> None:
-        self.lines = Lines()
-        self.limits = {"sweep_s": 0.02, "log": self.lines, **limits}
-        super().__init__()
-
-    def make_listener(self, listen: str, **limits: Any) -> listener.ClientListener:
-        return super().make_listener(listen, **{**self.limits, **limits})
-
-
-STRANGERS = {
-    "four bytes of ones": b"\xff\xff\xff\xff",
-    "HTTP": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
-    "TLS": b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
-    "length bomb": b"FP\x01\x01\x00\x00\x00\x00\xff\xff\xff\xff\x00\x00\x00\x00",
-    "bad checksum": flipped(HELLO, -1),
-    "unknown type": encode_frame(99, b""),
-    "deep nesting": encode_frame(1, b"\x81\xa1k" * 5_000),
-    "a request before the handshake": codec.encode_call(1, "status", {}),
-    "a ping before the handshake": codec.encode_ping(1),
-    "a pong before the handshake": codec.encode_pong(1),
-    "a message of a peer": HELLO + codec.encode_message(PreVote(1, 1, 1, 1)),
-    "a second hello": HELLO + HELLO,
-    "half a frame after the handshake": HELLO + codec.encode_ping(1) + b"FQ",
-}
+from .world import DEADLINE_S, FakeNode, RawClient, command, silent, unused_address
 
 
 @pytest.mark.parametrize("sent", STRANGERS.values(), ids=STRANGERS.keys())
@@ -191,20 +153,6 @@ async def test_a_client_that_does_not_read_is_closed_and_others_are_served() -> 
         assert node.lines.names() == ["client_does_not_read"]
         assert (await client.submit(command())).index == 1
         raw.close()
-
-
-async def self_of(node: FakeNode) -> list[Any]:
-    """The connections whose submissions the node has seen."""
-    seen: list[Any] = []
-    submit = node.submit
-
-    def spy(connection: Any, requests: list[SubmitRequest]) -> None:
-        seen.append(connection)
-        submit(connection, requests)
-
-    node.submit = spy  # type: ignore[method-assign]
-    await node.changes.until(lambda: seen)
-    return seen
 
 
 async def test_a_reply_that_is_too_large_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:

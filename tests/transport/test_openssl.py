@@ -14,7 +14,7 @@ from fencepost.transport.tls.key_exchange import leads_to_a_curve
 from fencepost.transport.tls.node import NodeTls
 
 from .certificates import Pki, client_hello
-from .test_tls import TlsNode
+from .tls_helpers import TlsNode
 
 pytestmark = [pytest.mark.endure, pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")]
 

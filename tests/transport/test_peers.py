@@ -21,10 +21,10 @@ from fencepost.transport.handshake import hello_of_client, hello_to_peer
 from fencepost.transport.peer_link import PeerLink
 from fencepost.transport.peer_port import PeerConnection
 
+from .connection_helpers import FakeTransport
+from .listener_helpers import STRANGERS, bodies
 from .peer_world import LIMITS, FakeResolver, Recorder, SocketCluster, transport_of, until
 from .samples import local_node
-from .test_connection import FakeTransport
-from .test_listener import STRANGERS, bodies
 from .world import DEADLINE_S, Lines, Proxy, RawClient, unused_address
 
 BEAT = AppendEntries(1, 0, 0, 0, 0, [])

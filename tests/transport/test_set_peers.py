@@ -17,9 +17,9 @@ from fencepost.transport import codec
 from fencepost.transport.handshake import NotAMember, hello_to_peer
 from fencepost.transport.peers import PeerTransport
 
+from .listener_helpers import bodies
 from .peer_world import LIMITS, Recorder, transport_of, until
 from .samples import SNAPSHOT, local_node
-from .test_listener import bodies
 from .world import DEADLINE_S, Lines, Proxy, RawClient, unused_address
 
 BEAT = AppendEntries(1, 0, 0, 0, 0, [])

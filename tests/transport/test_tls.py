@@ -11,11 +11,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import Client, Command, Credentials, HandshakeRefused, TlsFailed
-from fencepost.raft.principal import ANONYMOUS, Certificate, Principal
+from fencepost.raft.principal import Certificate
 from fencepost.runtime.authority import Authority, describe, replace_files
-from fencepost.transport.address import ThreadResolver, is_loopback, parse_address
-from fencepost.transport.dialling import OutgoingConnection, dial
-from fencepost.transport.handshake import hello_of_client, hello_to_peer
+from fencepost.transport.address import is_loopback, parse_address
+from fencepost.transport.handshake import hello_of_client
 from fencepost.transport.server import HANDSHAKES_MAX
 from fencepost.transport.tls.credentials import NodeCredentials
 from fencepost.transport.tls.node import NodeTls
@@ -24,42 +23,10 @@ from fencepost.transport.tls.server import BURST_S, HANDSHAKE_BYTES_MAX, Handsha
 from .certificates import Pki, client_hello
 from .peer_world import LIMITS, transport_of, until
 from .samples import local_node
-from .world import DEADLINE_S, FakeNode, unused_address
+from .tls_helpers import TlsNode, greet
+from .world import DEADLINE_S, unused_address
 
 DAY_S = 86_400
-
-
-class TlsNode(FakeNode):
-    """Also the gate, which records what each connection presented."""
-
-    def __init__(self, tls, **limits):
-        super().__init__()
-        self.seen = []
-        self.listener = self.make_listener("127.0.0.1:0", tls=tls, gate=self, handshake_sweeps=1000, **limits)
-
-    def authenticate(self, certificate, token, on_behalf_of):
-        self.seen.append((certificate, token))
-        return Principal("token", "known", ()) if certificate or token else ANONYMOUS
-
-    def handler(self, principal, remote):
-        return self
-
-    def watch(self, principal, revoked):
-        return lambda: None
-
-    async def ask(self, credentials, **parameters):
-        async with Client([self.address], credentials=credentials, connect_timeout_s=DEADLINE_S) as client:
-            return (await client.call("echo", parameters))["parameters"]
-
-
-class Greeter(OutgoingConnection):
-    def received(self, frame_type, body):
-        self.handshake(frame_type, body, lambda welcome: None)
-
-
-async def greet(address, credentials, as_node=""):
-    hello = hello_to_peer(local_node(as_node), "n1") if as_node else hello_of_client()
-    return await dial(address, lambda: Greeter(hello, 1 << 20), ThreadResolver(), DEADLINE_S, credentials)
 
 
 async def connect(stack, address, **options):

@@ -1,0 +1,27 @@
+"""Helpers that test_backup.py shares with other tests."""
+
+from __future__ import annotations
+
+from fencepost.jepsen.sim.registers import Registers
+from fencepost.raft.core.entry import EntryKind
+from fencepost.raft.node.apply.machines import Applier
+from fencepost.raft.outbox.machine import OutboxMachine
+
+from .world import SimNode, World
+
+
+def draw(world: World, node: SimNode, session: str) -> bytes:
+    pieces: list[bytes] = []
+    while True:
+        part = world.reply(node, "snapshot.next", session=session, sequence=len(pieces))
+        pieces.append(part["data"])
+        if part["last"]:
+            world.reply(node, "snapshot.end", session=session)
+            return b"".join(pieces)
+
+
+def state_of(contents: bytes, last_index: int) -> OutboxMachine:
+    machine = OutboxMachine()
+    applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: Registers()})
+    applier.adopt(applier.prepare([contents]), last_index)
+    return machine

@@ -1,0 +1,25 @@
+"""Helpers that test_archive.py shares with other tests."""
+
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.token import FencingToken
+from fencepost.raft.outbox.codec import Command, Dispatch, Outcome, encode
+
+
+def write(machine, *entries, time_ns=0):
+    first, time_ns = machine.last_applied + 1, time_ns or machine.cluster_time_ns + 1
+    logged = [Entry(index, 1, EntryKind.OUTBOX, time_ns, encode(each)) for index, each in enumerate(entries, first)]
+    return machine.apply_batch(logged)
+
+
+def finish(machine, count, batch=5, payload=b"{}"):
+    """Run commands to their success. Each is named after its index."""
+    token = FencingToken(1, 1)
+    for _ in range(count // batch):
+        indexes = range(machine.last_applied + 1, machine.last_applied + 1 + batch)
+        write(
+            machine,
+            *[Command(f"op{index}", "ledger", "credit", "", payload) for index in indexes],
+            Dispatch("ledger", token, [(index, 1) for index in indexes]),
+            Outcome("ledger", token, [(index, 1, 0, b"1", "", 0) for index in indexes]),
+        )
+    return machine

@@ -1,0 +1,16 @@
+"""Helpers that test_snapshots.py shares with other tests."""
+
+from __future__ import annotations
+
+from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.storage.snapshots import FileSnapshotStore
+
+from .world import open_directory
+
+
+def open_store(disk: SimDisk) -> FileSnapshotStore:
+    directory = open_directory(disk)
+    try:
+        return FileSnapshotStore.open(directory)
+    finally:
+        directory.close()
