@@ -50,7 +50,7 @@ from benchmarks.rounds import alternate, machine
 from fencepost import Command
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.servers import Server, find_program
-from fencepost.runtime.authority import Authority, replace_files
+from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.runtime.cluster_files import write_new
 
 Call = Callable[[str], Awaitable[Any]]

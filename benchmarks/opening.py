@@ -23,9 +23,9 @@ from typing import Any
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.raft.core.events import Persist
 from fencepost.runtime.process import without_collections
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.recovery import ALL, Window
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.log.recovery import ALL, Window
+from fencepost.storage.log.store import FileLogStore
 
 FIRST_TIME_NS = 1_700_000_000_000_000_000
 BATCH = 64

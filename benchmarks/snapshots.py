@@ -47,8 +47,8 @@ from fencepost.runtime.config_file import load
 from fencepost.runtime.logs import configure_logging
 from fencepost.runtime.node import ComposedNode
 from fencepost.runtime.process import settle_process, without_collections
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.snapshots import FileSnapshotStore
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.snapshots.store import FileSnapshotStore
 
 CLUSTER = "bench"
 FIRST_NS = 1_700_000_000_000_000_000

@@ -42,7 +42,7 @@ from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.runtime.process import settle_process
-from fencepost.transport.codec import FrameType, decode_body, encode_answers, encode_message, encode_submit
+from fencepost.transport.wire.codec import FrameType, decode_body, encode_answers, encode_message, encode_submit
 
 HEADER_BYTES = 16
 PAYLOAD = b'{"account":"acct-0001","cents":12345,"memo":"' + b"x" * 160 + b'"}'

@@ -44,8 +44,8 @@ from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
 from fencepost.raft.fsync import fdatasync, fsync
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.records import encode_record
+from fencepost.storage.log.records import encode_record
+from fencepost.storage.log.store import FileLogStore
 
 PAYLOAD = bytes(200)
 RAW_FILE_BYTES = 64 << 20

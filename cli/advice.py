@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ..raft.core.errors import FencepostError
-from ..resources.common.settings import read_file_text
+from ..raft.settings import read_file_text
 
 _DOWN = ("connection refused", "no answer")
 

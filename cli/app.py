@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
-from ..resources.common.settings import did_you_mean
+from ..raft.settings import did_you_mean
 from ..transport.client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
 

@@ -16,13 +16,13 @@ from ..raft.node.apply.plain_log import PlainLog
 from ..raft.outbox.machine import OutboxMachine
 from ..raft.outbox.operation import OperationState
 from ..runtime.embedding.envelope import decode_envelope
+from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
+from ..storage.directory.identity import read_identity
 from ..storage.disk import RealDisk
-from ..storage.formatting import SNAPSHOTS, Identity, is_directory
-from ..storage.identity import read_identity
+from ..storage.log.recovery import Recovered
 from ..storage.reader import read_log
-from ..storage.recovery import Recovered
-from ..storage.snapshot_files import Owner, SnapshotFile
-from ..storage.snapshots import check_log_follows, find_newest, verified
+from ..storage.snapshots.files import Owner, SnapshotFile
+from ..storage.snapshots.store import check_log_follows, find_newest, verified
 from .output import Column
 
 _EMBEDDED_MAGIC = b"fpm"

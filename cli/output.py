@@ -32,8 +32,8 @@ from ..raft.core.errors import (
     TransferRefused,
     TransportError,
 )
+from ..raft.settings import format_duration
 from ..raft.values import UNPRINTABLE, dumps
-from ..resources.common.settings import format_duration
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"

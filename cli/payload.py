@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 from ..raft.core.errors import CommandInvalid, OperationIdReused
 from ..raft.outbox.codec import TIME_NS_MAX, Command
 from ..raft.ports import Answer, Wait
+from ..raft.settings import parse_duration
 from ..raft.values import InvalidValue, NotJson, parse, rounded
-from ..resources.common.settings import parse_duration
 from .app import UsageProblem
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from msgspec import UNSET
 
 from ..raft.core.errors import FencepostError
-from ..resources.common.settings import did_you_mean
+from ..raft.settings import did_you_mean
 from ..transport.client.api import Client
 from .app import Session, UsageProblem, in_background
 

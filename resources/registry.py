@@ -11,8 +11,8 @@ from importlib import import_module, metadata
 from pathlib import Path
 
 from ..raft.core.errors import ConfigurationError
+from ..raft.settings import did_you_mean
 from .common.registration import ResourceSettings
-from .common.settings import did_you_mean
 
 ENTRY_POINT = "fencepost.resources"
 

@@ -56,14 +56,14 @@ from ..raft.node.snapshots import SnapshotKeeper
 from ..raft.outbox.codec import Retention
 from ..raft.outbox.machine import OutboxMachine
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource, Transport
-from ..storage.identity import DataDirectory
-from ..storage.log_store import FileLogStore
-from ..storage.recovery import Window
-from ..storage.room import DEFAULT_LOW_BYTES
-from ..storage.snapshots import KEPT, FileSnapshotStore, check_log_follows
-from ..transport.handshake import LocalNode
-from ..transport.peer_link import LinkStatus
-from ..transport.peers import Sighting
+from ..storage.directory.disk_space import DEFAULT_LOW_BYTES
+from ..storage.directory.identity import DataDirectory
+from ..storage.log.recovery import Window
+from ..storage.log.store import FileLogStore
+from ..storage.snapshots.store import KEPT, FileSnapshotStore, check_log_follows
+from ..transport.peers.link import LinkStatus
+from ..transport.peers.network import Sighting
+from ..transport.wire.handshake import LocalNode
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
@@ -78,7 +78,7 @@ HAND_OVER_TIMEOUT_S = 1.5
 
 
 class PeerNetwork(Transport, Protocol):
-    """What a node needs of :class:`~fencepost.transport.peers.PeerTransport`."""
+    """What a node needs of :class:`~fencepost.transport.peers.network.PeerTransport`."""
 
     def set_peers(
         self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: Mapping[str, str]

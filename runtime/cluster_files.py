@@ -10,7 +10,7 @@ from pathlib import Path
 from ..raft.core.errors import ConfigurationError, TlsFailed
 from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.principal import ADMIN_ROLES, PEER
-from ..resources.common.settings import parse_address
+from ..raft.settings import parse_address
 from ..transport.address import host_of, is_wildcard
 from .tls import TlsSettings
 
@@ -51,7 +51,7 @@ def write_cluster(
         files[out / f"{node}.toml"] = own + (tls_table(node) if tls else "") + definitions
     files[out / "fencepost.toml"] = _client_file(cluster_id, addresses) + (_tls_keys(ADMIN) if tls else "")
     if tls:
-        from .authority import Authority
+        from .certificates import Authority
 
         authority = Authority.create(out / TLS_FOLDER)
         files |= authority.files() | authority.issue(ADMIN, ADMIN_ROLES)
@@ -90,7 +90,7 @@ def tls_like(
         return table, {}, []
     if not os.access(folder / "ca.key", os.R_OK):
         return table, {}, [f"fencepost cert issue {node} --role peer --host {' --host '.join(hosts)}"]
-    from .authority import Authority
+    from .certificates import Authority
 
     return table, Authority.open(folder).issue(node, [PEER], hosts), []
 

@@ -17,8 +17,8 @@ from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.core.options import SECOND
 from ..raft.effects.policy import RetryPolicy
 from ..raft.node.command_log import Lines
+from ..raft.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from ..resources.common.registration import ResourceSettings
-from ..resources.common.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from .sources.settings import SourceSettings
 from .tls import TlsSettings
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from ..raft.core.errors import ConfigurationError
-from ..resources.common.settings import settings_of
+from ..raft.settings import settings_of
 from .config import SECTIONS, NodeConfiguration
 
 _READ_ONCE = ("cluster.join", "cluster.incarnation", "cluster.initial_level")

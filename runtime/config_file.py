@@ -17,9 +17,7 @@ from ..raft.core.errors import ConfigurationError
 from ..raft.core.on_end import OnEnd
 from ..raft.core.options import SECOND
 from ..raft.outbox.operation_id import FUTURE_NS_MAX
-from ..resources.common.on_end import OnEndSettings
-from ..resources.common.registration import ResourceSettings
-from ..resources.common.settings import (
+from ..raft.settings import (
     Document,
     Problem,
     did_you_mean,
@@ -29,6 +27,8 @@ from ..resources.common.settings import (
     read_file_text,
     settings_of,
 )
+from ..resources.common.on_end import OnEndSettings
+from ..resources.common.registration import ResourceSettings
 from ..resources.registry import calling, find_kind
 from ..transport.address import is_wildcard
 from .config import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration

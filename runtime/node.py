@@ -22,13 +22,13 @@ from ..raft.outbox.codec import Retention
 from ..raft.ports import Resource
 from ..raft.principal import Certificate
 from ..resources.common.registration import burst_of
-from ..storage.identity import DataDirectory
+from ..storage.directory.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.client.api import Client
-from ..transport.handshake import LocalNode
 from ..transport.listener import ClientListener
-from ..transport.peers import PeerTransport
+from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
+from ..transport.wire.handshake import LocalNode
 from .assembly import AssembledNode, Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
 from .definitions import checked_on_end, make_resources, make_sources

@@ -14,7 +14,7 @@ from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
 from ..raft.node.runner import BlockingRunner, ThreadRunner
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource
 from ..storage.disk import Disk
-from ..storage.log_store import FileLogStore
+from ..storage.log.store import FileLogStore
 from ..transport.address import Resolver
 
 Last = Callable[[], Coroutine[Any, Any, None]]

@@ -13,7 +13,7 @@ from ..raft.logs import get_logger
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
 from ..transport.address import is_wildcard
-from ..transport.peers import Sighting
+from ..transport.peers.network import Sighting
 
 _LOG = get_logger("fencepost")
 

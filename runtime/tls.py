@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..resources.common.settings import BOOL, PATH, choice, setting
+from ..raft.settings import BOOL, PATH, choice, setting
 from ..transport.address import dialable, host_of, is_loopback
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ import aiofiles
 
 from ..raft.core.entry import Snapshot
 from ..raft.core.errors import StorageCorrupt
+from .directory.formatting import IDENTITY, LOG, SNAPSHOTS, Identity, decode_identity, is_directory
+from .directory.identity import read_identity
 from .disk import Disk, RealDisk
-from .formatting import IDENTITY, LOG, SNAPSHOTS, Identity, decode_identity, is_directory
-from .identity import read_identity
-from .recovery import Recovered, load_log
-from .snapshots import find_newest
+from .log.recovery import Recovered, load_log
+from .snapshots.store import find_newest
 
 _T = TypeVar("_T")
 

@@ -11,8 +11,8 @@ from typing import Any, cast
 
 from ..raft.core.errors import FrameInvalid
 from .address import format_address
-from .codec import FrameType, decode_body, encode_ping, encode_pong
-from .framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder
+from .wire.codec import FrameType, decode_body, encode_ping, encode_pong
+from .wire.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder
 
 _PING = int(FrameType.PING)
 _PONG = int(FrameType.PONG)

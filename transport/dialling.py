@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 
 from ..raft.core.errors import FencepostError, FrameInvalid, TransportError
 from .address import Resolver, format_address, parse_address
-from .codec import FrameType, Hello, Welcome, encode_hello, error_of
 from .connection import FramedConnection
 from .tls.credentials import Credentials
 from .tls.layer import ClientLayer
+from .wire.codec import FrameType, Hello, Welcome, encode_hello, error_of
 
 
 class OutgoingConnection(FramedConnection):

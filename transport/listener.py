@@ -13,12 +13,12 @@ from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from ..raft.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from .address import dialable
-from .codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
-from .framing import BODY_BYTES_MAX, TRUNCATED
-from .handshake import LocalNode, check_client_hello, welcome_to_client
-from .oversized import HEAD_BYTES, split_oversized
 from .server import AcceptedConnection, Port
 from .tls.node import NodeTls
+from .wire.codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
+from .wire.framing import BODY_BYTES_MAX, TRUNCATED
+from .wire.handshake import LocalNode, check_client_hello, welcome_to_client
+from .wire.oversized import HEAD_BYTES, split_oversized
 
 CONNECTIONS_MAX = 1024
 UNANSWERED_MAX = 16_384

@@ -11,11 +11,11 @@ from ..raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed
 from ..raft.principal import Certificate
 from .acceptor import Acceptor
 from .address import Resolver
-from .codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 from .connection import FramedConnection
 from .tls.layer import HANDSHAKE_RECORD
 from .tls.node import NodeTls
 from .tls.server import ServerLayer
+from .wire.codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 
 HANDSHAKES_MAX = 256
 """Connections to one port that have not completed their handshake."""

@@ -15,7 +15,7 @@ import click
 
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...resources.common.settings import parse_address
+from ...raft.settings import parse_address
 from ...runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
 from ...runtime.config import SECTIONS, NodeConfiguration
 from ...runtime.config_file import load

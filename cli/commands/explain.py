@@ -7,7 +7,7 @@ import textwrap
 import click
 
 from ...raft.core.errors import NotFound
-from ...resources.common.settings import did_you_mean
+from ...raft.settings import did_you_mean
 from ..app import Session, subcommand
 from ..explanations import EXPLANATIONS, describe
 

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from ...raft.core.errors import LeaseLost
-from ...resources.common.settings import DURATION
+from ...raft.settings import DURATION
 from ..app import Session, Signalled, UsageProblem, subcommand, typed_arguments
 from ..leading.child import Child, NotStarted
 from ..leading.terminal import has_terminal, in_foreground

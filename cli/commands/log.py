@@ -13,10 +13,10 @@ import click
 from ...raft.api.log import GetEntries
 from ...raft.core.entry import Entry
 from ...raft.core.errors import NotFound
-from ...storage.checking import check_directory
-from ...storage.formatting import LOG
+from ...storage.directory.formatting import LOG
+from ...storage.log.recovery import Recovered
 from ...storage.reader import read_log
-from ...storage.recovery import Recovered
+from ...storage.verification import check_directory
 from ..app import PATH, Session, subcommand
 from ..entries import entry_json, summary
 from ..output import Column, Columns

@@ -21,7 +21,7 @@ from ...raft.api.members import (
 )
 from ...raft.api.method import Consistency, R, Request, to_wire
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
-from ...resources.common.settings import parse_address, parse_name
+from ...raft.settings import parse_address, parse_name
 from ...transport.address import is_wildcard
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from ...raft.core.errors import ConfigurationError
-from ...resources.common.settings import parse_address, read_file_text
+from ...raft.settings import parse_address, read_file_text
 from ...runtime.cluster_files import (
     CLIENT_PORT_OFFSET,
     HTTP_PORT_OFFSET,

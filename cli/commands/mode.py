@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from ...raft.api.resources import ResourceMode, SetMode
-from ...resources.common.settings import PAUSE, format_duration
+from ...raft.settings import PAUSE, format_duration
 from ..app import Session, subcommand
 from ..output import Column
 from .completers import resource_names

@@ -11,13 +11,13 @@ from typing import Any
 import click
 
 from ...raft.core.errors import StorageError
-from ...resources.common.settings import format_duration
+from ...raft.settings import format_duration
 from ...runtime.config import NodeConfiguration, definitions_digest
 from ...runtime.config_file import invalid, load
 from ...runtime.definitions import check_definitions
 from ...runtime.telemetry import exporting_spans
 from ...runtime.tls import load_tls, tls_status
-from ...storage.formatting import IDENTITY
+from ...storage.directory.formatting import IDENTITY
 from ...storage.reader import load_identity
 from ..app import PATH, Session, run_async, schedule_exit, subcommand
 from ..output import Column, Columns

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from ...resources.common.settings import DURATION, Kind
+from ...raft.settings import DURATION, Kind
 from ..app import PATH
 
 

@@ -13,8 +13,8 @@ import click
 from ...raft.api.members import Membership
 from ...raft.api.method import to_wire
 from ...raft.core.configuration import Configuration
-from ...storage.forcing import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
-from ...storage.formatting import IDENTITY
+from ...storage.backup.forced_recovery import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
+from ...storage.directory.formatting import IDENTITY
 from ..app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..offline import MEMBERS, members_text, surviving_outbox
 from ..output import Column, Columns

@@ -11,11 +11,11 @@ from typing import IO, Any
 
 import click
 
-from ...storage.backup_files import BackupFile, BackupLabel, verified_backup
-from ...storage.backup_paths import BackupWriter, is_stream, open_backup
+from ...storage.backup.files import BackupFile, BackupLabel, verified_backup
+from ...storage.backup.paths import BackupWriter, is_stream, open_backup
+from ...storage.backup.restore import restore_directory, restored_configuration
 from ...storage.disk import Disk
 from ...storage.failures import disk_errors
-from ...storage.restoring import restore_directory, restored_configuration
 from ...transport.client.backup import Backup, backup_of, new_label
 from ..app import PATH, Session, UsageProblem, subcommand
 from ..offline import MEMBERS, committed_state, counts_of, label_json, read_contents

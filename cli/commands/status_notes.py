@@ -8,8 +8,8 @@ from typing import Any
 from ...raft.api.cluster import Election
 from ...raft.api.method import to_wire
 from ...raft.api.status import BlockedLane, ResourceStatus, SourceStatus, Status
+from ...raft.settings import format_duration
 from ...raft.values import suggested
-from ...resources.common.settings import format_duration
 from ..output import Renderer, retention_text
 from .cluster_view import Answers, best_informed, members_in, reached
 

@@ -12,7 +12,7 @@ from ...raft.api.commands import GetCommand
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ...raft.outbox.operation import TERMINAL, OperationState
-from ...resources.common.settings import did_you_mean
+from ...raft.settings import did_you_mean
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, subcommand
 from .cluster_view import STATUS_TIMEOUT_S, best_informed, part_of, reached, require_leader, statuses

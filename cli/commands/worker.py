@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from ...resources.common.settings import parse_address
+from ...raft.settings import parse_address
 from ...runtime.telemetry import exporting_spans
 from ..app import Session, run_async, subcommand
 

@@ -16,8 +16,8 @@ from ...raft.core.errors import CheckFailed
 from ...raft.outbox.machine import OutboxMachine
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Ledger
+from ...storage.log.recovery import Recovered
 from ...storage.reader import read_log
-from ...storage.recovery import Recovered
 from .payments import JOURNAL_FILE, LEDGER_FILE, Payment
 
 

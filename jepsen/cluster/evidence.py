@@ -19,8 +19,8 @@ from ...raft.ports import Guarantee
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Ledger
 from ...resources.postgres import audit as postgres_audit
+from ...storage.directory.identity import read_identity
 from ...storage.disk import RealDisk
-from ...storage.identity import read_identity
 from ...storage.reader import read_log
 from .keyed_api import read_calls
 from .local import LocalCluster

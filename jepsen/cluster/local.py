@@ -194,7 +194,7 @@ class LocalCluster:
 
     def issue(self, name: str, *roles: str) -> Credentials:
         """Issue or replace a certificate of a cluster with ``tls``."""
-        from ...runtime.authority import Authority, replace_files
+        from ...runtime.certificates import Authority, replace_files
 
         replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
         return self.credentials_of(name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ...raft.core.entry import Entry
-from ...storage.recovery import Recovered
+from ...storage.log.recovery import Recovered
 
 
 def committed_index(logs: Mapping[str, Recovered]) -> int:

@@ -15,11 +15,11 @@ from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.errors import FencepostError
 from ...raft.outbox.codec import Outcome, decode
 from ...resources.common.audit import check_ledger, read_ledger
+from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk
-from ...storage.identity import DataDirectory
-from ...storage.log_store import FileLogStore
-from ...storage.recovery import Recovered
-from ...storage.snapshots import FileSnapshotStore, check_log_follows
+from ...storage.log.recovery import Recovered
+from ...storage.log.store import FileLogStore
+from ...storage.snapshots.store import FileSnapshotStore, check_log_follows
 from ...storage.statefiles import TEMPORARY
 from .life import NEVER_S, SEGMENT_BYTES, open_directory
 from .plan import Plan, State, contents

@@ -15,11 +15,11 @@ from ...raft.core.events import Persist
 from ...raft.ports import AttemptStatus
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...resources.sqlite.connection import SqliteConnection
-from ...storage import segments
+from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk
-from ...storage.identity import DataDirectory
-from ...storage.log_store import FileLogStore
-from ...storage.snapshots import FileSnapshotStore
+from ...storage.log import segments
+from ...storage.log.store import FileLogStore
+from ...storage.snapshots.store import FileSnapshotStore
 from .plan import (
     CHUNK_BYTES,
     CLUSTER_ID,

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from ...raft.core.configuration import Configuration
 from ...raft.core.errors import StorageCorrupt
 from ...raft.ports import Guarantee
-from ...storage.identity import DataDirectory
-from ...storage.log_store import FileLogStore
-from ...storage.snapshots import FileSnapshotStore
+from ...storage.directory.identity import DataDirectory
+from ...storage.log.store import FileLogStore
+from ...storage.snapshots.store import FileSnapshotStore
 from ..checkers import (
     Append,
     Fenced,

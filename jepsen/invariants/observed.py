@@ -10,7 +10,7 @@ from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, HardState, Snapshot
 from ...raft.core.events import Persist
 from ...raft.core.invariants import Summary, summarize
-from ...storage.recovery import load_log
+from ...storage.log.recovery import load_log
 from .image import NOTHING_SAVED, LogImage
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from ...raft.coordination.state import Lease
 from ...raft.coordination.token import ScopeToken
 from ...raft.core.entry import Entry
 from ...raft.core.options import MILLISECOND
-from ...transport.client.claim import DRIFT, LeaseState
 from ...transport.client.holder import Leader
+from ...transport.client.lease import DRIFT, LeaseState
 from ..sim.holders import Exchange
 from ..sim.node import SimNode
 from ..sim.observer import Observer

@@ -12,7 +12,7 @@ from ...raft.core.errors import FencepostError, LeaseLost, Outcome, StaleLeader
 from ...raft.core.level import LevelTooLow
 from ...raft.core.options import SECOND
 from ...runtime.guards.tokens import check_scope
-from ...storage.forcing import force_recovery, recovered_configuration
+from ...storage.backup.forced_recovery import force_recovery, recovered_configuration
 from ...transport.client.holder import Leader
 from ..invariants.property import PropertyViolated
 from ..invariants.scopes import STARVES, ScopeProperties

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...storage.records import MAGIC
-from ...storage.segments import HEADER_BYTES
+from ...storage.log.records import MAGIC
+from ...storage.log.segments import HEADER_BYTES
 from ..sim.disk import NO_LIMIT, SimDisk
 
 SECTOR_BYTES = 512

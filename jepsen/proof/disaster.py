@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
-from ...storage.backup_files import BackupDraft, BackupFile, BackupLabel
-from ...storage.forcing import RecoveryPlan, force_recovery, recovered_configuration
-from ...storage.restoring import restore_directory, restored_configuration
+from ...storage.backup.files import BackupDraft, BackupFile, BackupLabel
+from ...storage.backup.forced_recovery import RecoveryPlan, force_recovery, recovered_configuration
+from ...storage.backup.restore import restore_directory, restored_configuration
 from ..invariants.reference import Replay
 from ..sim.disk import SimDisk
 from ..sim.node import DATA_DIRECTORY, peer_address

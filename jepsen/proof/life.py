@@ -18,7 +18,7 @@ from ..sim.violation import Violation
 from .disaster import Disaster
 from .faults import KINDS
 from .faults.operators import ask_about_commands
-from .hard_states.past import begin
+from .initial_states.past import begin
 from .liveness import Liveness
 from .plan import Fault, Plan
 from .schedule import DISASTERS, EXTRAS

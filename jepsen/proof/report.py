@@ -12,7 +12,7 @@ from typing import Any
 from ...raft.core.options import SECOND
 from .coverage import Coverage
 from .faults import KINDS
-from .hard_states import HARD_STATES
+from .initial_states import HARD_STATES
 from .life import Result
 from .mutants import MUTANTS, Trial
 from .tally import OBSERVED

@@ -15,7 +15,7 @@ from ...raft.core.options import MILLISECOND, SECOND
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform
-from .hard_states import HARD_STATES
+from .initial_states import HARD_STATES
 from .plan import Fault, Parameters, Plan
 
 

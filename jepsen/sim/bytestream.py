@@ -7,8 +7,8 @@ from random import Random
 
 from ...raft.core.errors import FrameInvalid
 from ...raft.core.messages import Message
-from ...transport.codec import decode_body, encode_message
-from ...transport.framing import BODY_BYTES_MAX, FrameDecoder
+from ...transport.wire.codec import decode_body, encode_message
+from ...transport.wire.framing import BODY_BYTES_MAX, FrameDecoder
 from .violation import Violation
 
 

@@ -16,7 +16,7 @@ from ...raft.outbox.codec import Command, encode
 from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
 from ...transport.client.uncertainty import after_unknown
-from ...transport.codec import ErrorBody, error_of
+from ...transport.wire.codec import ErrorBody, error_of
 from .jobs import Fate, Invocation, Job, Kind, Reply
 from .node import SimNode, node_at
 from .streams import stream

@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from ...raft.core.errors import FencepostError
-from ...transport.codec import Hello, Welcome
+from ...transport.wire.codec import Hello, Welcome
 from .link import Link
 
 if TYPE_CHECKING:

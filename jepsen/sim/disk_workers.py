@@ -15,7 +15,7 @@ from typing import Any
 from ...raft.core.errors import StorageError
 from ...raft.core.events import Persist
 from ...raft.node.runner import Completion
-from ...storage.log_store import SEAL_AFTER_S, FileLogStore
+from ...storage.log.store import SEAL_AFTER_S, FileLogStore
 from .agenda import Handle, ProcessEnded
 from .loop import SimLoop
 

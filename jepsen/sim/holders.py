@@ -12,8 +12,8 @@ import msgspec
 from ...raft.core.errors import FencepostError, NoEndpoint
 from ...transport.backoff import SystemRandomness
 from ...transport.client.api import TTL_S
-from ...transport.client.claim import terms_of
 from ...transport.client.holder import Campaign
+from ...transport.client.lease import terms_of
 from ...transport.client.session import Session
 from .clock import SimClock
 from .node import CLUSTER_ID, SimNode

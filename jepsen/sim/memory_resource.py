@@ -8,9 +8,9 @@ from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
 from ...raft.handlers import Permanent, Retryable
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
-from ...resources.common.asking import UNTOLD, answer, still_holds
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
 from ...resources.common.outcomes import Known, failed, replay, superseded, unknown_effect
+from ...resources.common.query import UNTOLD, answer, still_holds
 
 Effect = Callable[[Attempt], bytes]
 """Applies one attempt and returns its result (JSON). May raise ``Permanent`` or ``Retryable``."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from ...raft.core.errors import FrameInvalid
 from ...raft.core.messages import Message
-from ...transport.codec import encode_message
+from ...transport.wire.codec import encode_message
 from .agenda import Handle
 from .bytestream import ByteStream, damaged, round_trip
 from .dialling import Dialling

@@ -14,7 +14,7 @@ from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
 from ...runtime.assembly import AssembledNode, Ports, Settings
-from ...storage.identity import DataDirectory
+from ...storage.directory.identity import DataDirectory
 from .clock import SimClock
 from .disk_workers import DiskWorker, LogWriter, SimRunner
 from .effects import QueryableClient, ResourceClient, SimRuntime

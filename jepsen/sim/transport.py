@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from ...raft.core.errors import AcknowledgedLost, FencepostError
 from ...raft.core.messages import Message
 from ...raft.node.loop import RaftLoop
-from ...storage.identity import DataDirectory
-from ...transport.acquaintances import Acquaintances
-from ...transport.codec import Hello, Welcome
-from ...transport.handshake import LocalNode, hello_to_peer, welcome_to_peer
-from ...transport.peer_link import LinkStatus
-from ...transport.peers import Sighting
+from ...storage.directory.identity import DataDirectory
+from ...transport.peers.identities import Acquaintances
+from ...transport.peers.link import LinkStatus
+from ...transport.peers.network import Sighting
+from ...transport.wire.codec import Hello, Welcome
+from ...transport.wire.handshake import LocalNode, hello_to_peer, welcome_to_peer
 from .link import Link
 from .process import Process
 

@@ -17,9 +17,9 @@ from .events import (
     StoreChunk,
 )
 from .messages import InstallSnapshot, InstallSnapshotResponse
+from .pending import Incoming
 from .progress import Progress, ProgressState
 from .state import RaftState
-from .waiting import Incoming
 
 # -- the leader's side --------------------------------------------------------------------------------
 

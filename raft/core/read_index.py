@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from .events import Read, ReadReady, ReadRefused, Role
 from .messages import ReadIndex, ReadIndexResponse
+from .pending import ForwardedRead, PendingRead
 from .replication import send_heartbeat
 from .state import RaftState
-from .waiting import ForwardedRead, PendingRead
 
 
 def handle_read(state: RaftState, event: Read) -> None:

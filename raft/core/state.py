@@ -15,10 +15,10 @@ from .events import Effects, Persist, Role, RoleChange, Send
 from .log import OlderEntries, RaftLog
 from .messages import AppendEntries, Message
 from .options import Options
+from .pending import ForwardedRead, Incoming, PendingRead, Transfer
 from .progress import Progress
 from .quorum import quorum_value
 from .sizes import LogSizes
-from .waiting import ForwardedRead, Incoming, PendingRead, Transfer
 
 
 class PendingWrite:

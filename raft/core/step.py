@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from . import (
-    answers,
     append_entries,
     commitment,
     election,
     failover,
     install_snapshot,
-    leading,
     membership,
     read_index,
     replication,
     snapshot,
     transfer,
 )
+from . import leader_timers as leading
+from . import responses as answers
 from .events import (
     Campaign,
     ChangeConfiguration,

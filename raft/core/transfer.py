@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from .events import Refused, Role, TransferBegun, TransferEnded, TransferLeadership
 from .messages import TimeoutNow
+from .pending import Transfer
 from .state import RaftState
-from .waiting import Transfer
 
 
 def handle_transfer(state: RaftState, event: TransferLeadership) -> None:

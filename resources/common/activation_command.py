@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from ...raft.core.errors import ResourceUnavailable
+from ...raft.settings import Kind, show
 from .environment import inherited_environment
-from .settings import Kind, show
 
 POLL_S = 0.02
 OUTPUT_BYTES = 500

@@ -13,10 +13,10 @@ import msgspec
 
 from ...raft.core.token import FencingToken
 from ...raft.ports import Answered, Attempt, AttemptOutcome
-from .asking import answer
 from .decisions import Decisions, Place
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence, check_release
 from .outcomes import Known
+from .query import answer
 
 CLAIMS_KEPT = 100
 REFUSALS_KEPT = 100

@@ -5,8 +5,8 @@ from __future__ import annotations
 from ...raft.core.errors import Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
-from .asking import still_holds
 from .ledger import StoredFence, check_kept
+from .query import still_holds
 
 _log = get_logger(__name__)
 

@@ -11,11 +11,11 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
+from ...raft.settings import BOOL, PAUSE, choice, count, setting
 from .adapter import LocalFenceAdapter
-from .asking import UNTOLD, Lookup, past_horizon
 from .outcomes import replayed, waits
+from .query import UNTOLD, Lookup, past_horizon
 from .registration import ResourceSettings
-from .settings import BOOL, PAUSE, choice, count, setting
 
 TIMEOUT_NS = 30 * SECOND
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ...raft.core.on_end import ENDINGS, OnEnd, OnEndByEffect
-from .settings import TEXT, Kind, did_you_mean, setting, show
+from ...raft.settings import TEXT, Kind, did_you_mean, setting, show
 
 
 def parse_states(value: Any, _folder: Path = Path()) -> tuple[str, ...]:

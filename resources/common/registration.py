@@ -17,11 +17,23 @@ from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.on_end import OnEnd
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import (
+    BOOL,
+    DURATION,
+    PAUSE,
+    Kind,
+    choice,
+    count,
+    parse_duration,
+    setting,
+    settings_of,
+    show,
+    size,
+)
 from ...raft.times import FOREVER_NS
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger import Ledger
 from .secret_files import SecretFile, read_secret
-from .settings import BOOL, DURATION, PAUSE, Kind, choice, count, parse_duration, setting, settings_of, show, size
 
 
 class Finding(NamedTuple):

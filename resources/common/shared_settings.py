@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
+from ...raft.settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
 from .registration import ResourceSettings
 from .secret_files import SecretFile
 from .server_url import MALFORMED, is_malformed, malformed
-from .settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
 
 
 def _parse_variable(value: Any, _folder: Path) -> str:

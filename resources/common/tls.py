@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import NoReturn
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.settings import PATH, setting
 from .errors import misconfigured
 from .registration import Finding, ResourceSettings
-from .settings import PATH, setting
 
 
 class ClientTls:

@@ -19,12 +19,12 @@ from ...raft.core.token import FencingToken
 from ...raft.ports import Answered, Attempt, AttemptOutcome
 from ...raft.values import encode
 from ..common.adapter import ResourceThread
-from ..common.asking import UNTOLD
 from ..common.bounded_adapter import BoundedAdapter, Change
 from ..common.errors import unavailable
 from ..common.ledger import StoredFence, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
+from ..common.query import UNTOLD
 from .calls import Calls
 from .effect import FileEffect, Plan, Step, Waits
 from .state import State

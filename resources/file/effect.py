@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...raft.ports import Attempt
+from ...raft.settings import setting
 from ..common.errors import unusable
 from ..common.payload_escaping import document, file_name
 from ..common.payload_template import NotBindable, Template, Values
-from ..common.settings import setting
 from ..common.shared_settings import STEPS
 from .calls import Calls
 

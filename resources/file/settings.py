@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import PATH, setting
 from ..common.ledger import Ledger
-from ..common.settings import PATH, setting
 from ..common.shared_settings import BoundedLedgerSettings
 from .adapter import FileResource
 from .audit import read_ledger

@@ -28,7 +28,6 @@ from ...raft.ports import (
 )
 from ...raft.values import parse
 from ..common.adapter import LocalFenceAdapter
-from ..common.asking import Lookup, past_horizon
 from ..common.errors import misconfigured, unavailable
 from ..common.http_client import HttpClient
 from ..common.http_request import HEADER_VALUE, InvalidRequest, NoAnswer, NotSent, Reply
@@ -36,6 +35,7 @@ from ..common.http_secrets import Secrets, origin
 from ..common.modes import check_step
 from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
 from ..common.payload_template import NotBindable, Values
+from ..common.query import Lookup, past_horizon
 from ..common.tls import ClientTls
 from .answer import CONFLICTS, StoredErrors, is_busy, outcome_of
 from .effect import HttpEffect, RequestTemplate, joined, key_of

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ...raft.ports import Attempt
+from ...raft.settings import TEXT, Kind, choice, setting
 from ..common.errors import unusable
 from ..common.http_client import charset_of
 from ..common.payload_escaping import document, url
 from ..common.payload_template import NotBindable, Template, Values
-from ..common.settings import TEXT, Kind, choice, setting
 from .headers import HEADERS, as_sent
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
+from ...raft.settings import Kind, show
 from ..common.http_request import HEADER_NAME, HEADER_VALUE
-from ..common.settings import Kind, show
 from ..common.shared_settings import SECRET_FILE, VARIABLE
 
 Headers = tuple[tuple[str, str], ...]

@@ -9,10 +9,10 @@ from urllib.parse import urlsplit
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ..common.errors import misconfigured
 from ..common.http_client import uses_tls
 from ..common.registration import Finding
-from ..common.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ..common.shared_settings import VARIABLE, http_url, parse_http_url, secret_key
 from ..common.tls import TlsSettings
 from .adapter import HttpResource

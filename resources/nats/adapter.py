@@ -12,12 +12,12 @@ from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
 from ...raft.metadata import trace_context
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...raft.settings import format_duration
 from ...raft.values import encode
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import unavailable
 from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
 from ..common.payload_template import NotBindable
-from ..common.settings import format_duration
 from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool
 from .message import MessageTemplate, message_id, overlaps
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
-from ..common.settings import DURATION, NAME, TEXT, count, setting
+from ...raft.settings import DURATION, NAME, TEXT, count, setting
 from ..common.shared_settings import ServerSettings
 from ..common.tls import TlsSettings
 from .adapter import NatsResource

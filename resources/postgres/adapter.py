@@ -18,11 +18,11 @@ from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
 from ..common.adapter import LedgerAdapter, fence_of
-from ..common.asking import UNTOLD, answer
 from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.outcomes import Known, again
 from ..common.pruning import Row, sift
+from ..common.query import UNTOLD, answer
 from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in, operation_rows, refusable, refusal_row
 from ..common.tls import TlsFiles
 from . import tables

@@ -9,9 +9,9 @@ from typing import Any
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
+from ...raft.settings import SQL, setting
 from ..common.errors import unusable
 from ..common.named_parameters import number_parameters
-from ..common.settings import SQL, setting
 from ..common.sql_values import parameters_of, result_keys, result_of
 from .connection import Session
 from .plans import ScaleProbe, plan_of, targets_of

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import DURATION, SQL, choice, count, format_duration, setting
 from ..common.errors import misconfigured
 from ..common.ledger import Ledger
 from ..common.server_url import is_malformed
-from ..common.settings import DURATION, SQL, choice, count, format_duration, setting
 from ..common.shared_settings import ServerSettings, less_than_a_batch
 from ..common.tls import TlsSettings
 from .adapter import PostgresBounds, PostgresResource

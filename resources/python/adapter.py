@@ -9,10 +9,10 @@ from typing import Any
 from ...raft.core.errors import ConfigurationError
 from ...raft.core.token import FencingToken
 from ...raft.ports import Attempt, AttemptOutcome, Fence, Guarantee
-from ..common.asking import Lookup
 from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, HandlerAdapter
 from ..common.ledger import check_fence
 from ..common.outcomes import unknown_effect
+from ..common.query import Lookup
 from .around import AroundHook
 from .runner import ClaimHook, Handler, HandlerRunner, Leader, PythonEffect
 

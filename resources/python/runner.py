@@ -18,10 +18,10 @@ from ...raft.core.token import FencingToken
 from ...raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
 from ...raft.logs import get_logger
 from ...raft.ports import Attempt, AttemptOutcome, Found
-from ..common.asking import Lookup
 from ..common.errors import unavailable
 from ..common.handlers import TIMEOUT_NS
 from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
+from ..common.query import Lookup
 from .around import AroundHook
 from .call import Call, HandlerCrashed, Interrupted, printable
 

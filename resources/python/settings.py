@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import DURATION, TEXT, setting
 from ..common.handlers import TIMEOUT_NS, HandlerSettings
 from ..common.registration import Finding
-from ..common.settings import DURATION, TEXT, setting
 from .adapter import PythonResource
 from .runner import PythonEffect, load_handler
 

@@ -15,7 +15,6 @@ from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence
 from ..common.adapter import LedgerAdapter, fence_of
-from ..common.asking import UNTOLD, answer
 from ..common.ledger import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (
     BEHIND,
@@ -30,6 +29,7 @@ from ..common.outcomes import (
     waits,
 )
 from ..common.payload_template import NotBindable
+from ..common.query import UNTOLD, answer
 from ..common.tls import ClientTls
 from . import script as script
 from .connection import RedisConnection

@@ -9,13 +9,13 @@ from functools import partial
 from typing import Any
 
 from ...raft.ports import Attempt
+from ...raft.settings import setting
 from ...raft.values import encode
 from ..common import payload_template
 from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.payload_escaping import document
 from ..common.payload_template import Escape, NotBindable, Slot, Values
-from ..common.settings import setting
 from ..common.shared_settings import word_lists
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 

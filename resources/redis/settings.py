@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import BOOL, DURATION, PAUSE, count, setting
 from ..common.ledger import Ledger
-from ..common.settings import BOOL, DURATION, PAUSE, count, setting
 from ..common.shared_settings import ServerSettings
 from ..common.tls import ClientTls, TlsSettings
 from .adapter import RedisResource

@@ -18,13 +18,13 @@ from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.ports import Answered, Attempt, AttemptOutcome
 from ...raft.values import InvalidValue
-from ..common.asking import UNTOLD
 from ..common.bounded_adapter import BoundedAdapter, Change
 from ..common.bounded_ledger import BoundedLedger
 from ..common.compare_and_set import CompareAndSet
 from ..common.ledger import StoredFence
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
+from ..common.query import UNTOLD
 from .effect import S3Effect, Step, run_all
 from .object import S3Object, S3Place
 from .signature import Credentials

@@ -11,11 +11,11 @@ import msgspec
 from msgspec import Raw
 
 from ...raft.ports import Attempt
+from ...raft.settings import setting
 from ...raft.values import encode, parse
 from ..common.errors import unusable
 from ..common.payload_escaping import document
 from ..common.payload_template import NotBindable, Template, Values
-from ..common.settings import setting
 from ..common.shared_settings import STEPS
 
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import DURATION, NAME, TEXT, setting, size
 from ..common.http_client import uses_tls
 from ..common.ledger import Ledger
 from ..common.secret_files import SecretFile
-from ..common.settings import DURATION, NAME, TEXT, setting, size
 from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
 from ..common.tls import TlsSettings
 from .adapter import Credentials, S3Place, S3Resource

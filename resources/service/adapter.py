@@ -18,7 +18,7 @@ from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.metadata import trace_context
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
-from ..common.asking import Lookup
+from ...raft.settings import DURATION, setting
 from ..common.errors import unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, TIMEOUT_NS, HandlerAdapter
 from ..common.http_client import HttpClient
@@ -26,7 +26,7 @@ from ..common.http_request import NoAnswer, NotSent
 from ..common.http_secrets import origin
 from ..common.ledger import check_fence
 from ..common.outcomes import RESULT_BYTES_MAX, failed, succeeded, unknown, unknown_effect
-from ..common.settings import DURATION, setting
+from ..common.query import Lookup
 from ..common.tls import ClientTls
 from . import protocol
 from .protocol import Action, Call, Command, Reply, Token

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from ...raft.core.options import SECOND
 from ...raft.ports import Resource
+from ...raft.settings import DURATION, setting
 from ..common.errors import misconfigured
 from ..common.handlers import HandlerSettings
 from ..common.http_client import uses_tls
-from ..common.settings import DURATION, setting
 from ..common.shared_settings import VARIABLE, http_url
 from ..common.tls import TlsSettings
 from .adapter import ServiceEffect, ServiceResource

@@ -11,9 +11,9 @@ from typing import Any
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Attempt
+from ...raft.settings import PAUSE, SQL, setting
 from ..common.errors import unusable
 from ..common.payload_template import NotBindable
-from ..common.settings import PAUSE, SQL, setting
 from ..common.sql_values import columns_of, parameters_of, result_keys, result_of
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert

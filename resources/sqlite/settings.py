@@ -11,10 +11,10 @@ from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
 from ...raft.ports import Guarantee, Resource
+from ...raft.settings import BOOL, DURATION, PATH, SQL, count, setting
 from ..common.audit import read_ledger
 from ..common.ledger import Ledger
 from ..common.registration import Finding, ResourceSettings
-from ..common.settings import BOOL, DURATION, PATH, SQL, count, setting
 from .adapter import STATEMENT_NS, SqliteResource
 from .effect import SqliteEffect, Statement, TableMissing
 

@@ -12,8 +12,8 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.logs import get_logger
 from ...raft.node.command_log import Lines
+from ...raft.settings import format_duration
 from ...raft.times import Duration, duration_ns
-from ...resources.common.settings import format_duration
 from ..config import (
     RETENTION_COUNT,
     RETENTION_NS,

@@ -11,9 +11,9 @@ from starlette.routing import compile_path
 from starlette.types import Message, Receive, Scope, Send
 
 from ...raft.core.errors import Busy, FencepostError, NotFound
-from ...transport.gateway import Gateway
-from ...transport.http_messages import CONNECTION, HttpAnswer, json_answer
-from ...transport.http_port import HttpPort
+from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
+from ...transport.http.port import HttpPort
+from ...transport.http.probes import Gateway
 from . import cluster, commands, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers

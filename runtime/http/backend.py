@@ -30,7 +30,7 @@ from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, W
 from ...raft.principal import Certificate, Principal
 from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown
-from ...transport.codec import ErrorBody, error_of
+from ...transport.wire.codec import ErrorBody, error_of
 from .pacing import Pacer
 from .watching import Watchers
 

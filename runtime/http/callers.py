@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from starlette.types import Scope
 
 from ...raft.principal import TOKEN_PREFIX, PermissionDenied, Unauthenticated
-from ...transport.http_messages import CONNECTION
+from ...transport.http.messages import CONNECTION
 from .backend import Backend, Session
 
 _PROXY_HEADERS = frozenset({b"forwarded", b"x-forwarded-for", b"x-real-ip"})

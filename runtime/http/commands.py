@@ -24,7 +24,7 @@ from ...raft.outbox import codec
 from ...raft.outbox.operation import AT_REST, TERMINAL, OperationState
 from ...raft.ports import Answer, Wait
 from ...raft.times import moment_ns
-from ...transport.http_messages import CONNECTION, JSON, idempotency_key
+from ...transport.http.messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id
 from .operations import (
     LINES,

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from ...transport.http_messages import JSON, PROBLEM
+from ...transport.http.messages import JSON, PROBLEM
 from ..assembly import VERSION
 from .operations import BYTES, LINES, Operation, Problem
 

@@ -21,8 +21,8 @@ from starlette.types import Receive, Scope
 from ...raft import values
 from ...raft.api.method import TIMEOUT_MAX_S, R, Request
 from ...raft.core.errors import CommandInvalid, FencepostError, Outcome
-from ...resources.common.settings import parse_duration
-from ...transport.http_messages import JSON, HttpAnswer, problem, problem_of
+from ...raft.settings import parse_duration
+from ...transport.http.messages import JSON, HttpAnswer, problem, problem_of
 from .backend import Backend, Session
 
 T = TypeVar("T")

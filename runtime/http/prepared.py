@@ -11,7 +11,7 @@ import asyncio
 from ...raft.core.errors import FencepostError
 from ...raft.node.admin.calls import request_failure
 from ...raft.ports import Answer, AnswerStatus
-from ...transport.http_connection import HttpConnection
+from ...transport.http.connection import HttpConnection
 from .commands import WAITS, command_of, key_of, submitted, trace_of
 from .operations import Call, error_answer, path_prefix, seconds
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from ...raft.api.status import Check
-from ...transport.gateway import Standing
+from ...transport.http.probes import Standing
 from ..assembly import AssembledNode
 
 
 class ComposedView:
-    """Implements ``transport.gateway.NodeView``."""
+    """Implements ``transport.http.probes.NodeView``."""
 
     def __init__(self, node: AssembledNode) -> None:
         self._node = node

@@ -36,7 +36,7 @@ from ...resources.common.http_client import HttpClient
 from ...resources.common.http_request import InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
 from ...resources.http.proxied import PROXY_HEADER
-from ...transport.http_messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
+from ...transport.http.messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
 from .marks import Bearer, Marks, MarkState, Stored
 from .settings import ProxySettings
 from .writer import Writer

@@ -12,8 +12,8 @@ from ...resources.common.http_client import HttpClient
 from ...resources.common.http_secrets import origin
 from ...resources.common.secret_files import POLL_S, SecretFile, file_contents
 from ...transport.descriptors import provide_descriptors
-from ...transport.http_messages import buffered
-from ...transport.http_port import CONNECTIONS_MAX, HttpPort
+from ...transport.http.messages import buffered
+from ...transport.http.port import CONNECTIONS_MAX, HttpPort
 from .forwarding import FencedProxy
 from .marks import Marks
 from .settings import ProxySettings

@@ -10,9 +10,7 @@ from pathlib import Path
 from ...raft.core.errors import ConfigurationError
 from ...raft.core.options import SECOND
 from ...raft.ports import FenceMode
-from ...resources.common.http_client import uses_tls
-from ...resources.common.secret_files import SecretFile, read_secret
-from ...resources.common.settings import (
+from ...raft.settings import (
     ADDRESS,
     BOOL,
     DURATION,
@@ -27,6 +25,8 @@ from ...resources.common.settings import (
     setting,
     size,
 )
+from ...resources.common.http_client import uses_tls
+from ...resources.common.secret_files import SecretFile, read_secret
 from ...resources.common.shared_settings import VARIABLE
 from ...resources.common.tls import ClientTls, TlsFiles
 

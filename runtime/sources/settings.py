@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.options import SECOND
+from ...raft.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
 from ...resources.common.errors import library
-from ...resources.common.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
 from ...resources.common.tls import TlsFiles
 from .table import Table

@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.service.protocol import CALL_BYTES_MAX
-from ...transport.http_messages import HttpAnswer
+from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox
 from .calls import CallHandler
 from .secrets import HOW_TO_SET, WorkerSecrets

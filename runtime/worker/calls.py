@@ -15,7 +15,7 @@ from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
 from ...resources.service.protocol import Call, EffectDescription, Reply
-from ...transport.http_messages import HttpAnswer
+from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox
 from .secrets import WorkerSecrets
 

@@ -102,9 +102,9 @@ if TYPE_CHECKING:
     from .runtime.worker.app import Worker
     from .transport.client.api import Client
     from .transport.client.backup import Backup
-    from .transport.client.claim import LeaseState
     from .transport.client.command import Command
     from .transport.client.holder import Leader
+    from .transport.client.lease import LeaseState
     from .transport.client.sync import SyncClient
     from .transport.client.sync_holder import SyncLeader
     from .transport.tls.credentials import Credentials
@@ -247,7 +247,7 @@ _HOMES = {
     "Handle": "runtime.embedding.handle",
     "Leader": "transport.client.holder",
     "Leadership": "runtime.embedding.values",
-    "LeaseState": "transport.client.claim",
+    "LeaseState": "transport.client.lease",
     "LevelTooLow": "raft.core.level",
     "LogEntry": "runtime.embedding.values",
     "Health": "raft.api.health",

@@ -1,9 +1,9 @@
 """What a package needs to add a kind of resource, beside ``Resource`` and its values in :mod:`fencepost`."""
 
+from .raft.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
 from .resources.common.outcomes import again, failed, succeeded, unknown, unknown_effect
 from .resources.common.payload_template import NotBindable, Template, Values
 from .resources.common.registration import Finding, ResourceSettings
-from .resources.common.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
 from .resources.common.shared_settings import VARIABLE, ServerSettings
 
 __all__ = [

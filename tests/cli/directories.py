@@ -11,10 +11,10 @@ from fencepost.raft.core.events import Persist
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox.codec import Activation, Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
 from fencepost.raft.outbox.transitions import Verdict
-from fencepost.storage.backup_files import BackupDraft, BackupFile, BackupLabel
+from fencepost.storage.backup.files import BackupDraft, BackupFile, BackupLabel
+from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
+from fencepost.storage.log.store import FileLogStore
 
 START_NS = 1_760_000_000_000_000_000
 TOKEN = FencingToken(1, 3)

@@ -12,7 +12,7 @@ import fencepost.runtime.process
 from fencepost.raft.core.errors import StorageFull
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
-from fencepost.storage.identity import DataDirectory
+from fencepost.storage.directory.identity import DataDirectory
 from fencepost.transport.client.settings import resolve
 
 from ..runtime.config_helpers import GOOD, LEDGER

@@ -16,9 +16,9 @@ from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox.codec import Definitions, Election, Enqueue, StageSeconds, encode
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.snapshots import FileSnapshotStore
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.log.store import FileLogStore
+from fencepost.storage.snapshots.store import FileSnapshotStore
 
 from ..damage import flipped
 from .directories import COMMITTED, START_NS, make_directory

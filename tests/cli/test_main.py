@@ -328,7 +328,7 @@ def test_a_bug_is_1_and_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def every_error() -> Iterator[type[FencepostError]]:
     """Every error class of the package, those of the parts included."""
-    for module in ("raft.handlers", "transport.client.api", "transport.peers", "storage.log_store"):
+    for module in ("raft.handlers", "transport.client.api", "transport.peers.network", "storage.log.store"):
         __import__(f"fencepost.{module}")
     stack: list[type[FencepostError]] = [FencepostError]
     while stack:

@@ -8,9 +8,9 @@ import pytest
 
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.storage.checking import check_directory
-from fencepost.storage.forcing import preview_recovery
-from fencepost.storage.identity import DataDirectory
+from fencepost.storage.backup.forced_recovery import preview_recovery
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.verification import check_directory
 
 from .directories import START_NS, make_directory, outbox_entries
 from .running import error_of, run, run_json

@@ -11,9 +11,9 @@ import pytest
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.outbox.codec import Command, encode
-from fencepost.storage.backup_files import backup_contents, encode_backup_header, read_backup
-from fencepost.storage.checking import check_directory
+from fencepost.storage.backup.files import backup_contents, encode_backup_header, read_backup
 from fencepost.storage.disk import RealDisk
+from fencepost.storage.verification import check_directory
 
 from ..damage import flipped
 from .directories import COMMITTED, START_NS, contents_of_entries, make_backup, make_directory, outbox_entries

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.runtime.authority import replace_files
+from fencepost.runtime.certificates import replace_files
 
 from .directories import COMMITTED, make_directory
 from .running import error_of, run, run_json

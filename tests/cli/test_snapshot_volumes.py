@@ -6,7 +6,7 @@ import pytest
 
 from fencepost.cli.offline import machines
 from fencepost.raft.outbox import archive
-from fencepost.storage.backup_files import BackupDraft
+from fencepost.storage.backup.files import BackupDraft
 from fencepost.storage.disk import RealDisk
 
 from ..outbox.archive_helpers import finish

@@ -25,10 +25,10 @@ from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answer, Wait
 from fencepost.resources.common.audit import check_ledger, read_ledger
+from fencepost.storage.directory.identity import DataDirectory, read_identity
 from fencepost.storage.disk import RealDisk
-from fencepost.storage.identity import DataDirectory, read_identity
 from fencepost.storage.reader import read_log
-from fencepost.storage.snapshots import FileSnapshotStore
+from fencepost.storage.snapshots.store import FileSnapshotStore
 from fencepost.transport.client.api import Client
 
 from ..cli.running import environment, run

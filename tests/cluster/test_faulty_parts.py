@@ -45,8 +45,8 @@ RAISING = """
 from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.service import ClientService
-from fencepost.storage.log_store import FileLogStore
-from fencepost.transport.peer_link import PeerLink
+from fencepost.storage.log.store import FileLogStore
+from fencepost.transport.peers.link import PeerLink
 raises(Applier, "apply", "apply")
 raises(FileLogStore, "_collect", "log writer")
 raises(Dispatcher, "pump", "dispatcher")

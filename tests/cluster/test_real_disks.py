@@ -23,9 +23,9 @@ from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import FencepostError, Outcome, StorageError
 from fencepost.raft.core.events import Persist
 from fencepost.raft.outbox.codec import Command
+from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
+from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
 
 from ..cli.running import PROGRAM, environment

@@ -8,12 +8,12 @@ import pytest
 
 from fencepost import Client, Credentials, HandshakeRefused, SyncClient
 from fencepost.raft.core.messages import AppendEntries
-from fencepost.runtime.authority import describe
+from fencepost.runtime.certificates import describe
 from fencepost.runtime.cluster_files import client_address, tls_table
 from fencepost.transport.address import parse_address
-from fencepost.transport.codec import encode_hello, encode_message
-from fencepost.transport.handshake import LocalNode, hello_to_peer
 from fencepost.transport.tls.contexts import Files
+from fencepost.transport.wire.codec import encode_hello, encode_message
+from fencepost.transport.wire.handshake import LocalNode, hello_to_peer
 
 from ..cli.running import run
 from ..transport.certificates import Pki, client_hello

@@ -14,7 +14,7 @@ from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.node.leases import holder_calls, keeper, polls
-from fencepost.storage.forcing import force_recovery, recovered_configuration
+from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 MOMENT = 100 * MILLISECOND
 

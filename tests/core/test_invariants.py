@@ -34,9 +34,9 @@ from fencepost.raft.core.messages import (
     TimeoutNow,
 )
 from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.pending import Incoming, PendingRead, Transfer
 from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.waiting import Incoming, PendingRead, Transfer
 
 from .cluster import Cluster
 from .lone import THREE, Lone, entries, entry, label

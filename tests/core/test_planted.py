@@ -6,7 +6,9 @@ from functools import partial
 
 import pytest
 
-from fencepost.raft.core import answers, append_entries, commitment, election, leading, quorum, replication
+from fencepost.raft.core import append_entries, commitment, election, quorum, replication
+from fencepost.raft.core import leader_timers as leading
+from fencepost.raft.core import responses as answers
 from fencepost.raft.core.log import RaftLog
 from fencepost.raft.core.options import SECOND
 from fencepost.raft.core.progress import Progress

@@ -7,11 +7,9 @@ from functools import partial
 import pytest
 
 from fencepost.raft.core import (
-    answers,
     configuration,
     election,
     install_snapshot,
-    leading,
     membership,
     quorum,
     read_index,
@@ -19,6 +17,8 @@ from fencepost.raft.core import (
     snapshot,
     transfer,
 )
+from fencepost.raft.core import leader_timers as leading
+from fencepost.raft.core import responses as answers
 from fencepost.raft.core.log import RaftLog
 from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.sizes import LogSizes

@@ -23,7 +23,7 @@ from fencepost.jepsen.cluster.logs import committed_entries, committed_index
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import CheckFailed
 from fencepost.raft.core.token import FencingToken
-from fencepost.storage.recovery import Recovered
+from fencepost.storage.log.recovery import Recovered
 
 from ..cli.running import environment
 

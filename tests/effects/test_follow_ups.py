@@ -8,7 +8,7 @@ from fencepost import OnEnd
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.raft.effects.follow_ups import FollowUps
 from fencepost.raft.ports import Guarantee, Wait
-from fencepost.storage.forcing import force_recovery, recovered_configuration
+from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from ..node.world import ResourceSpec, World
 

@@ -9,7 +9,7 @@ from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.state import EVENTS_KEPT
 from fencepost.raft.ports import AnswerStatus, Guarantee, SubmitRequest, Wait
 from fencepost.runtime.assembly import Settings
-from fencepost.storage.forcing import force_recovery, recovered_configuration
+from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from ..node.world import ResourceSpec, World
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from fencepost import Client, StorageError, SyncClient
-from fencepost.storage.backup_files import backup_contents
-from fencepost.storage.backup_paths import open_backup
+from fencepost.storage.backup.files import backup_contents
+from fencepost.storage.backup.paths import open_backup
 
 from .support import Add, counting
 

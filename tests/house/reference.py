@@ -17,8 +17,8 @@ from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.main import fencepost as root
 from fencepost.raft import api
+from fencepost.raft.settings import Setting, format_duration, format_size, settings_of
 from fencepost.resources.common.on_end import OnEndSettings
-from fencepost.resources.common.settings import Setting, format_duration, format_size, settings_of
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime import config
 from fencepost.runtime.proxy.settings import ProxySettings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fencepost.cli.main import fencepost as root
-from fencepost.transport.codec import Ping
+from fencepost.transport.wire.codec import Ping
 
 from . import facts, python_reference, reference
 

@@ -13,7 +13,7 @@ import pytest_asyncio
 from fencepost import Command, NoLeader, Wait
 from fencepost.raft.ports import Answer, AnswerStatus
 from fencepost.runtime.http import backend, commands
-from fencepost.transport import http_connection
+from fencepost.transport.http import connection as http_connection
 
 from ..own_network import in_own_network
 from ..waiting import eventually_async

@@ -5,7 +5,7 @@ import json
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from fencepost.runtime.authority import describe
+from fencepost.runtime.certificates import describe
 
 from ..cluster.support import command
 from ..own_network import in_own_network

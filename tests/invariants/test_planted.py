@@ -29,7 +29,7 @@ from fencepost.raft.node.service import _SubmissionSink
 from fencepost.raft.node.step_executor import StepExecutor
 from fencepost.raft.outbox import snapshot
 from fencepost.resources.common import ledger
-from fencepost.storage.segments import ActiveSegment
+from fencepost.storage.log.segments import ActiveSegment
 
 from .scene import MILLISECOND, SECOND, come_to_rest, scene
 

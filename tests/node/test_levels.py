@@ -15,7 +15,7 @@ from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.runtime.assembly import Settings
-from fencepost.storage.identity import DataDirectory
+from fencepost.storage.directory.identity import DataDirectory
 
 from .members_helpers import add
 from .snapshots_helpers import SMALL, work

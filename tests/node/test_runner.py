@@ -18,8 +18,8 @@ from fencepost.raft.core.messages import InstallSnapshot, Message
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.runner import Completion, ThreadRunner
 from fencepost.raft.node.snapshots import SnapshotKeeper
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.snapshots import FileSnapshotStore
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.snapshots.store import FileSnapshotStore
 
 LABEL = Snapshot(1, 1, 1, Configuration(("n1",)), 0)
 

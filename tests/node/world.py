@@ -24,7 +24,7 @@ from fencepost.raft.effects.policy import ActivationPolicy, DispatchPolicy, Retr
 from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.outbox.operation import TERMINAL, Operation
 from fencepost.raft.ports import Answer, AnswerStatus, Guarantee, ProposeRequest, SubmitRequest, Wait
-from fencepost.storage.recovery import Recovered, load_log
+from fencepost.storage.log.recovery import Recovered, load_log
 
 from .gated_resource import GatedResource, PrunableResource, QueryableResource
 

@@ -15,8 +15,8 @@ from hypothesis import given
 from fencepost.raft import values
 from fencepost.raft.core.errors import CommandInvalid
 from fencepost.raft.outbox.codec import Command, check_command
-from fencepost.transport.codec import decode_body, encode_reply
-from fencepost.transport.framing import FrameDecoder
+from fencepost.transport.wire.codec import decode_body, encode_reply
+from fencepost.transport.wire.framing import FrameDecoder
 from tests.strategies import exact, json_texts
 
 

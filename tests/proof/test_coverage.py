@@ -6,7 +6,7 @@ from collections import Counter
 
 from fencepost.jepsen.proof.coverage import Coverage
 from fencepost.jepsen.proof.faults import KINDS
-from fencepost.jepsen.proof.hard_states import HARD_STATES
+from fencepost.jepsen.proof.initial_states import HARD_STATES
 from fencepost.jepsen.proof.life import Result
 from fencepost.jepsen.proof.mutants import Trial
 from fencepost.jepsen.proof.report import Report

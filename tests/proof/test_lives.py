@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
-from fencepost.jepsen.proof.hard_states import HARD_STATES
+from fencepost.jepsen.proof.initial_states import HARD_STATES
 from fencepost.jepsen.proof.plan import Fault, Plan, from_json
 from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of

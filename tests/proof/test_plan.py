@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
-from fencepost.jepsen.proof.hard_states import HARD_STATES
+from fencepost.jepsen.proof.initial_states import HARD_STATES
 from fencepost.jepsen.proof.schedule import EXTRAS, HOLDER_KINDS, SHORT, plan_of
 from fencepost.jepsen.proof.surroundings import options_of
 from fencepost.jepsen.sim.streams import stream

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from fencepost.raft.ports import Resource
-from fencepost.resources.common import asking, pruning
+from fencepost.resources.common import pruning
+from fencepost.resources.common import query as asking
 from fencepost.resources.common.claim import Claim
 
 from ..core.planting import planted

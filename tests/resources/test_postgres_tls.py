@@ -8,7 +8,7 @@ from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
 from fencepost.raft.principal import PEER
 from fencepost.resources.postgres.adapter import PostgresEffect
 from fencepost.resources.postgres.settings import Settings
-from fencepost.runtime.authority import Authority
+from fencepost.runtime.certificates import Authority
 from fencepost.runtime.sources.settings import PostgresSource
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server

@@ -12,7 +12,7 @@ import pytest
 
 from fencepost import Command, ConfigurationError
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.resources.common.settings import settings_of
+from fencepost.raft.settings import settings_of
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.definitions import check_definitions, make_resources

@@ -21,8 +21,8 @@ from fencepost.resources.common.http_request import Request
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.marks import Bearer, Marks, Stored
 from fencepost.runtime.proxy.settings import ProxySettings
-from fencepost.transport.http_messages import HttpAnswer, buffered
-from fencepost.transport.http_port import HttpPort
+from fencepost.transport.http.messages import HttpAnswer, buffered
+from fencepost.transport.http.port import HttpPort
 
 from ..core.planting import planted
 from ..servers.http_api import HttpApi, http_api, http_api_server

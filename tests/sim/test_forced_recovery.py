@@ -5,7 +5,7 @@ from __future__ import annotations
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.raft.core.token import FencingToken
-from fencepost.storage.forcing import force_recovery, recovered_configuration
+from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from .watching import SECOND, begun
 

@@ -15,7 +15,7 @@ from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import FrameInvalid
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, Message, PreVote
 from fencepost.raft.core.options import Options
-from fencepost.transport.codec import encode_message
+from fencepost.transport.wire.codec import encode_message
 
 from .watching import MILLISECOND, SECOND, Watcher, begun
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.storage import segments
+from fencepost.storage.log import segments
 
 
 @pytest.fixture(autouse=True)

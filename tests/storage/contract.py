@@ -14,8 +14,8 @@ import pytest
 
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import DirectoryLocked, StorageCorrupt
+from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.reader import read_log
-from fencepost.storage.recovery import Recovered
 
 from . import world as worlds
 from .world import FIRST, Log, World, entries, label, open_directory, open_log

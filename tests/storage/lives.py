@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
-from fencepost.storage.recovery import Recovered
+from fencepost.storage.log.recovery import Recovered
 
 from .world import Log, entries, label
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
-from fencepost.storage.backup_files import BackupDraft, BackupFile, BackupLabel, read_backup
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.recovery import Recovered
-from fencepost.storage.restoring import Restored, restore_directory
-from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
+from fencepost.storage.backup.files import BackupDraft, BackupFile, BackupLabel, read_backup
+from fencepost.storage.backup.restore import Restored, restore_directory
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.log.recovery import Recovered
+from fencepost.storage.log.store import FileLogStore
+from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
 
 from .world import ROOT, entropy, label
 

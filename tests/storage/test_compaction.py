@@ -9,11 +9,11 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
-from fencepost.storage import segments
-from fencepost.storage.chain import Manifest, read_manifest
+from fencepost.storage.log import segments
+from fencepost.storage.log.chain import Manifest, read_manifest
+from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header, segment_name
+from fencepost.storage.log.state import LogState
 from fencepost.storage.reader import read_log
-from fencepost.storage.segments import HEADER_BYTES, decode_segment_header, segment_name
-from fencepost.storage.standing import LogState
 
 from .compaction_helpers import LOG, TrimmedMeanwhile, format_1
 from .crashes import crash_at_every_step

@@ -12,8 +12,10 @@ from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.events import Persist
 from fencepost.storage import disk as disk_module
-from fencepost.storage import log_store, recovery, segments, statefiles
+from fencepost.storage import statefiles
 from fencepost.storage.disk import Buffer, File
+from fencepost.storage.log import recovery, segments
+from fencepost.storage.log import store as log_store
 
 from . import contract
 from .contract import CHECKS, Check
@@ -135,7 +137,7 @@ def truncations_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def the_lock_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fencepost.storage.identity.take_lock", lambda disk, root: _NoLock())
+    monkeypatch.setattr("fencepost.storage.directory.identity.take_lock", lambda disk, root: _NoLock())
 
 
 class _NoLock:

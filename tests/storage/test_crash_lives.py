@@ -14,12 +14,13 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.raft.core.events import Persist
-from fencepost.storage import chain, log_store, recovery, tail
+from fencepost.storage.directory.disk_space import DiskSpace
 from fencepost.storage.disk import File
-from fencepost.storage.room import DiskSpace
-from fencepost.storage.segments import ActiveSegment, SegmentHeader
-from fencepost.storage.spare import Spare
-from fencepost.storage.standing import LogStateTracker
+from fencepost.storage.log import chain, recovery, tail
+from fencepost.storage.log import store as log_store
+from fencepost.storage.log.segments import ActiveSegment, SegmentHeader
+from fencepost.storage.log.spare import Spare
+from fencepost.storage.log.state import LogStateTracker
 
 from .crashes import Aftermath, crash_at_every_step
 from .lives import Life, Told

@@ -18,10 +18,12 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
 from fencepost.raft.core.errors import StorageCorrupt
-from fencepost.storage import snapshot_files, snapshots, statefiles
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.recovery import Recovered
-from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
+from fencepost.storage import statefiles
+from fencepost.storage.log.recovery import Recovered
+from fencepost.storage.log.store import FileLogStore
+from fencepost.storage.snapshots import files as snapshot_files
+from fencepost.storage.snapshots import store as snapshots
+from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
 
 from .crashes import Aftermath, crash_at_every_step
 from .world import ROOT, Log, entries, label, label_of, open_directory, open_log

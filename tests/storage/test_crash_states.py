@@ -16,8 +16,10 @@ from fencepost.jepsen.crashes.explore import Explored, Explorer
 from fencepost.jepsen.crashes.plan import make_plan
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
 from fencepost.jepsen.proof.planting import planted
-from fencepost.storage import segments, snapshot_files, statefiles
-from fencepost.storage.spare import Spare
+from fencepost.storage import statefiles
+from fencepost.storage.log import segments
+from fencepost.storage.log.spare import Spare
+from fencepost.storage.snapshots import files as snapshot_files
 
 STEPS = 25
 KINDS = {"kill", "power", "torn", "drop", "name", "mixed"}

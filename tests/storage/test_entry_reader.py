@@ -17,11 +17,11 @@ from fencepost.raft.core.configuration import Configuration, encode_configuratio
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import NotFound, StorageCorrupt, StorageError
 from fencepost.raft.core.log import OlderEntries
-from fencepost.storage import entry_reader
 from fencepost.storage.disk import Disk
-from fencepost.storage.entry_reader import EntryIndex
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.recovery import Recovered, Window
+from fencepost.storage.log import entry_reader
+from fencepost.storage.log.entry_reader import EntryIndex
+from fencepost.storage.log.recovery import Recovered, Window
+from fencepost.storage.log.store import FileLogStore
 
 from .reading_contract import CHECKS, EVERYTHING, Check
 from .world import ROOT, Log, RealWorld, entries, label, open_directory, open_log

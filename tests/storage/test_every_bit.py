@@ -23,9 +23,9 @@ from fencepost.jepsen.proof.planting import planted
 from fencepost.jepsen.sim.disk import Image, SimDisk
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
-from fencepost.storage.records import record_at
-from fencepost.storage.reserve import RESERVE
-from fencepost.storage.segments import HEADER_BYTES, decode_segment_header
+from fencepost.storage.directory.reserve import RESERVE
+from fencepost.storage.log.records import record_at
+from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header
 
 ROOT = Path("/data/n1")
 SEED, STEPS = 63, 14

@@ -11,9 +11,9 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import Outcome, StorageError, StorageFull
-from fencepost.storage import segments
 from fencepost.storage.disk import RealDisk
-from fencepost.storage.log_store import FileLogStore
+from fencepost.storage.log import segments
+from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
 
 from .world import FIRST, ROOT, Log, entries, open_directory, open_log, opened, recover

@@ -15,9 +15,14 @@ from fencepost.raft.core.errors import (
     DirectoryUnfinished,
     StorageError,
 )
-from fencepost.storage.forcing import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
+from fencepost.storage.backup.forced_recovery import (
+    RecoveryPlan,
+    force_recovery,
+    preview_recovery,
+    recovered_configuration,
+)
 from fencepost.storage.reader import read_log
-from fencepost.storage.snapshots import FileSnapshotStore
+from fencepost.storage.snapshots.store import FileSnapshotStore
 
 from .crashes import crash_at_every_step
 from .world import FIRST_TIME_NS, ROOT, entries, entropy, label, open_directory, opened, recover

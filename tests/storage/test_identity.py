@@ -20,8 +20,8 @@ from fencepost.raft.core.errors import (
     StorageFull,
 )
 from fencepost.storage import statefiles
+from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk
-from fencepost.storage.identity import DataDirectory
 from fencepost.storage.reader import load_identity, read_log
 
 from .world import FIRST, ROOT, entries, open_directory, opened, recover
@@ -216,7 +216,7 @@ def test_another_process_is_kept_out_and_named(tmp_path: Path) -> None:
     root = tmp_path / "n1"
     program = (
         "import sys\n"
-        "from fencepost.storage.identity import DataDirectory\n"
+        "from fencepost.storage.directory.identity import DataDirectory\n"
         f"directory = DataDirectory.open({str(root)!r}, cluster_id='c1', node_id='n1', voters=('n1',))\n"
         "sys.stderr.write('open\\n'); sys.stderr.flush(); sys.stdin.read()\n"
     )

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from fencepost.storage import records
-from fencepost.storage.records import (
+from fencepost.storage.log import records
+from fencepost.storage.log.records import (
     HEADER_BYTES,
     SECTOR_BYTES,
     RecordType,

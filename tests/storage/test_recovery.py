@@ -12,13 +12,13 @@ import structlog
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import StorageCorrupt
-from fencepost.storage import progress, recovery
-from fencepost.storage.chain import Manifest
+from fencepost.storage.log import progress, recovery
+from fencepost.storage.log.chain import Manifest
+from fencepost.storage.log.records import Record, RecordType
+from fencepost.storage.log.recovery import Replay
+from fencepost.storage.log.segments import segment_number
+from fencepost.storage.log.state import LogState
 from fencepost.storage.reader import read_log
-from fencepost.storage.records import Record, RecordType
-from fencepost.storage.recovery import Replay
-from fencepost.storage.segments import segment_number
-from fencepost.storage.standing import LogState
 
 from .world import ROOT, entries, open_directory, opened, recover
 

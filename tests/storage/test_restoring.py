@@ -22,9 +22,9 @@ from fencepost.raft.core.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
-from fencepost.storage.backup_files import BackupDraft, backup_contents, read_backup
+from fencepost.storage.backup.files import BackupDraft, backup_contents, read_backup
+from fencepost.storage.backup.restore import restore_directory, restored_configuration
 from fencepost.storage.disk import Disk
-from fencepost.storage.restoring import restore_directory, restored_configuration
 
 from ..damage import flipped
 from .crashes import crash_at_every_step

@@ -14,13 +14,13 @@ import structlog
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageFull
+from fencepost.storage.directory.disk_space import MEASURE_EVERY_BYTES
+from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.directory.reserve import FREE_SPACE_FACTOR, RESERVE
 from fencepost.storage.disk import RealDisk
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
+from fencepost.storage.log.spare import SPARE
+from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.reader import read_log
-from fencepost.storage.reserve import FREE_SPACE_FACTOR, RESERVE
-from fencepost.storage.room import MEASURE_EVERY_BYTES
-from fencepost.storage.spare import SPARE
 
 from .crashes import crash_at_every_step
 from .world import ROOT, Log, entries, open_directory, opened, recover

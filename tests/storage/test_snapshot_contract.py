@@ -12,9 +12,10 @@ from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.ports import SnapshotStore
-from fencepost.storage import snapshot_files, snapshots
-from fencepost.storage.snapshot_files import SnapshotFile
-from fencepost.storage.snapshots import FileSnapshotStore
+from fencepost.storage.snapshots import files as snapshot_files
+from fencepost.storage.snapshots import store as snapshots
+from fencepost.storage.snapshots.files import SnapshotFile
+from fencepost.storage.snapshots.store import FileSnapshotStore
 
 from . import snapshot_contract as contract
 from .memory_snapshots import MemorySnapshotStore

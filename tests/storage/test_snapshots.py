@@ -17,11 +17,11 @@ from fencepost.raft.core.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
-from fencepost.storage import snapshot_files
-from fencepost.storage.identity import DataDirectory
+from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.reader import read_snapshot
-from fencepost.storage.snapshot_files import Owner, encode_header, parse_snapshot_name, snapshot_name
-from fencepost.storage.snapshots import FileSnapshotStore, check_log_follows
+from fencepost.storage.snapshots import files as snapshot_files
+from fencepost.storage.snapshots.files import Owner, encode_header, parse_snapshot_name, snapshot_name
+from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
 
 from .compaction_helpers import TrimmedMeanwhile, format_1
 from .crashes import crash_at_every_step

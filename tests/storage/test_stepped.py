@@ -11,8 +11,8 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageError, StorageFull
-from fencepost.storage.identity import read_identity
-from fencepost.storage.recovery import load_log
+from fencepost.storage.directory.identity import read_identity
+from fencepost.storage.log.recovery import load_log
 
 from .world import ROOT, Log, entries, open_log, recover
 

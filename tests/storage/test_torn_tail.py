@@ -11,11 +11,11 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
-from fencepost.storage import records, segments
-from fencepost.storage.identity import read_identity
+from fencepost.storage.directory.identity import read_identity
+from fencepost.storage.log import records, segments
+from fencepost.storage.log.recovery import load_log
+from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header
 from fencepost.storage.reader import read_log
-from fencepost.storage.recovery import load_log
-from fencepost.storage.segments import HEADER_BYTES, decode_segment_header
 
 from .world import FIRST, ROOT, entries, open_log, opened, recover
 

@@ -7,9 +7,9 @@ from structlog.testing import capture_logs
 from fencepost.jepsen.sim.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
 from fencepost.raft.core.errors import StorageCorrupt, StorageFull
-from fencepost.storage.intake import SnapshotReceiver
-from fencepost.storage.snapshots import FileSnapshotStore
-from fencepost.storage.volumes import VolumeFiles
+from fencepost.storage.snapshots.receiver import SnapshotReceiver
+from fencepost.storage.snapshots.store import FileSnapshotStore
+from fencepost.storage.snapshots.volumes import VolumeFiles
 
 from ..core.planting import planted
 from . import saved

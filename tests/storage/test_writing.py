@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 
 from fencepost.jepsen.sim.disk import SimDisk, SimFile
-from fencepost.storage import log_store
 from fencepost.storage.disk import Buffer, File, write_fully
+from fencepost.storage.log import store as log_store
 
 from .world import ROOT, entries, opened, recover
 

@@ -9,8 +9,8 @@ import pytest
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.errors import StorageError
-from fencepost.storage.formatting import RECOVERING, RESTORING
-from fencepost.storage.identity import DataDirectory
+from fencepost.storage.directory.formatting import RECOVERING, RESTORING
+from fencepost.storage.directory.identity import DataDirectory
 
 from .crashes import contents
 from .saved import FILE, restore, save, with_folder

@@ -18,10 +18,10 @@ from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
+from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import Disk, RealDisk
-from fencepost.storage.identity import DataDirectory
-from fencepost.storage.log_store import FileLogStore
-from fencepost.storage.recovery import Recovered
+from fencepost.storage.log.recovery import Recovered
+from fencepost.storage.log.store import FileLogStore
 
 ROOT = Path("/data/n1")
 FIRST = "log/0000000000000001.log"

@@ -4,7 +4,7 @@ import ssl
 from contextlib import suppress
 
 from fencepost import Credentials
-from fencepost.runtime.authority import Authority, replace_files
+from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.runtime.cluster_files import write_new
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.node import NodeTls

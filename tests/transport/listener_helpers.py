@@ -6,9 +6,10 @@ from typing import Any
 
 from fencepost.raft.core.messages import PreVote
 from fencepost.raft.ports import SubmitRequest
-from fencepost.transport import codec, listener
-from fencepost.transport.framing import FrameDecoder, encode_frame
-from fencepost.transport.handshake import hello_of_client
+from fencepost.transport import listener
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.framing import FrameDecoder, encode_frame
+from fencepost.transport.wire.handshake import hello_of_client
 
 from ..damage import flipped
 from .world import FakeNode, Lines

@@ -9,9 +9,9 @@ from typing import Any, Protocol
 from fencepost.raft.core.messages import Message
 from fencepost.raft.ports import PeerHandler, Transport
 from fencepost.transport.backoff import SystemRandomness
-from fencepost.transport.handshake import LocalNode
-from fencepost.transport.peer_link import PeerLimits
-from fencepost.transport.peers import PeerTransport
+from fencepost.transport.peers.link import PeerLimits
+from fencepost.transport.peers.network import PeerTransport
+from fencepost.transport.wire.handshake import LocalNode
 
 from .memory import MemoryNetwork
 from .samples import local_node

@@ -26,9 +26,9 @@ from fencepost.raft.core.messages import (
     TimeoutNow,
 )
 from fencepost.raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
-from fencepost.transport import codec
-from fencepost.transport.codec import FrameType, Hello, Welcome
-from fencepost.transport.handshake import LocalNode
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.codec import FrameType, Hello, Welcome
+from fencepost.transport.wire.handshake import LocalNode
 
 ENTRIES = [
     Entry(7, 3, EntryKind.NO_OP, 1_700_000_000_000_000_000, b""),

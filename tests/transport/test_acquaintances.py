@@ -13,8 +13,8 @@ from fencepost.raft.core.errors import (
     InstanceChanged,
     TransportError,
 )
-from fencepost.transport.acquaintances import Acquaintances
-from fencepost.transport.handshake import LocalNode, hello_to_peer, welcome_to_client, welcome_to_peer
+from fencepost.transport.peers.identities import Acquaintances
+from fencepost.transport.wire.handshake import LocalNode, hello_to_peer, welcome_to_client, welcome_to_peer
 
 from .samples import local_node
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from fencepost.raft.core.messages import AppendEntries, InstallSnapshot
-from fencepost.transport.peer_link import PeerLimits
+from fencepost.transport.peers.link import PeerLimits
 
 from .peer_world import LIMITS, Recorder, SocketCluster, until
 from .samples import SNAPSHOT

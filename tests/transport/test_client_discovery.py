@@ -7,7 +7,7 @@ import pytest
 
 from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown
 from fencepost.raft.outbox.codec import decode_submission
-from fencepost.transport.codec import encode_refuse
+from fencepost.transport.wire.codec import encode_refuse
 
 from .world import DEADLINE_S, FakeNode, Proxy, command, silent, unused_address
 

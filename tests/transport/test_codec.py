@@ -11,8 +11,8 @@ import pytest
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.errors import FencepostError, FrameInvalid, NoLeader, Outcome, TransportError, all_errors
 from fencepost.raft.core.messages import AppendEntries, InstallSnapshot
-from fencepost.transport import codec
-from fencepost.transport.codec import (
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.codec import (
     CHUNK_BYTES_MAX,
     ErrorBody,
     FrameType,
@@ -20,7 +20,7 @@ from fencepost.transport.codec import (
     encode_reply_error,
     error_of,
 )
-from fencepost.transport.framing import BODY_BYTES_MAX, FrameDecoder
+from fencepost.transport.wire.framing import BODY_BYTES_MAX, FrameDecoder
 
 from .samples import BODIES, ENTRIES, SNAPSHOT
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from fencepost.transport.codec import encode_ping, encode_pong
 from fencepost.transport.connection import GATHERED_BYTES_MAX, STUCK_FRAME_SWEEPS, FramedConnection
-from fencepost.transport.framing import encode_frame
+from fencepost.transport.wire.codec import encode_ping, encode_pong
+from fencepost.transport.wire.framing import encode_frame
 
 from .connection_helpers import FakeTransport
 

@@ -10,12 +10,12 @@ import pytest
 from msgspec import structs
 
 from fencepost.raft.core.errors import FrameInvalid
-from fencepost.transport.codec import FrameType, decode_body, encode_hello
-from fencepost.transport.framing import HEADER_BYTES, FrameDecoder, encode_frame
-from fencepost.transport.handshake import hello_of_client, hello_to_peer
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.layer import ClientLayer
 from fencepost.transport.tls.server import HandshakeQueue
+from fencepost.transport.wire.codec import FrameType, decode_body, encode_hello
+from fencepost.transport.wire.framing import HEADER_BYTES, FrameDecoder, encode_frame
+from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer
 
 from .certificates import Pki, client_hello
 from .peer_world import transport_of, until

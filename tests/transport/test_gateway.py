@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fencepost.raft.api.status import Check
-from fencepost.transport.gateway import Gateway, Standing
+from fencepost.transport.http.probes import Gateway, Standing
 
 
 class View:

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from fencepost.raft.core.errors import BootstrapMismatch, HandshakeRefused, Outcome
-from fencepost.transport.codec import Hello
-from fencepost.transport.handshake import (
+from fencepost.transport.wire.codec import Hello
+from fencepost.transport.wire.handshake import (
     CLIENT_VERSION,
     NODE_ID_BYTES_MAX,
     PEER_VERSION,

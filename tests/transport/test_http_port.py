@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
-from fencepost.transport import http_connection, http_port
 from fencepost.transport.address import parse_address
-from fencepost.transport.http_messages import CONNECTION, HttpAnswer, HttpRequest, buffered, json_answer
-from fencepost.transport.http_port import HttpPort
+from fencepost.transport.http import connection as http_connection
+from fencepost.transport.http import port as http_port
+from fencepost.transport.http.messages import CONNECTION, HttpAnswer, HttpRequest, buffered, json_answer
+from fencepost.transport.http.port import HttpPort
 
 from ..core.planting import planted
 from ..own_network import in_own_network

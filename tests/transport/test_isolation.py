@@ -10,10 +10,11 @@ from hypothesis import strategies as st
 
 from fencepost.raft.core.errors import FencepostError, Outcome
 from fencepost.raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest
-from fencepost.transport import codec, listener
+from fencepost.transport import listener
 from fencepost.transport.client.api import Client
-from fencepost.transport.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder, encode_frame
-from fencepost.transport.oversized import split_oversized
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder, encode_frame
+from fencepost.transport.wire.oversized import split_oversized
 
 from ..damage import flipped
 from .listener_helpers import HELLO, Guarded, bodies, self_of

@@ -8,11 +8,12 @@ import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.ports import Answer, AnswerStatus, SubmitRequest
-from fencepost.transport import codec, listener
+from fencepost.transport import listener
 from fencepost.transport.acceptor import Acceptor
 from fencepost.transport.client.api import Client
-from fencepost.transport.codec import Hello
-from fencepost.transport.handshake import hello_of_client, hello_to_peer
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.codec import Hello
+from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer
 
 from .listener_helpers import HELLO, STRANGERS, Guarded, bodies, self_of
 from .peer_world import FakeResolver

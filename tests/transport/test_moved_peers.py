@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from fencepost.transport.peers import Sighting
+from fencepost.transport.peers.network import Sighting
 
 from .peer_world import LIMITS, FakeResolver, transport_of, until
 from .samples import local_node

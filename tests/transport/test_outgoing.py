@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fencepost.transport.outgoing import OutgoingLanes, OutgoingQueue
+from fencepost.transport.peers.send_queues import OutgoingLanes, OutgoingQueue
 
 
 def queue() -> OutgoingQueue:

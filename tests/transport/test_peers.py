@@ -15,11 +15,12 @@ import pytest
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import AcknowledgedLost, StorageError, StorageFull
 from fencepost.raft.core.messages import AppendEntries, PreVote
-from fencepost.transport import codec, peers
 from fencepost.transport.address import ThreadResolver
-from fencepost.transport.handshake import hello_of_client, hello_to_peer
-from fencepost.transport.peer_link import PeerLink
-from fencepost.transport.peer_port import PeerConnection
+from fencepost.transport.peers import network as peers
+from fencepost.transport.peers.link import PeerLink
+from fencepost.transport.peers.port import PeerConnection
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer
 
 from .connection_helpers import FakeTransport
 from .listener_helpers import STRANGERS, bodies

@@ -13,9 +13,9 @@ import pytest
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, PreVote
-from fencepost.transport import codec
-from fencepost.transport.handshake import NotAMember, hello_to_peer
-from fencepost.transport.peers import PeerTransport
+from fencepost.transport.peers.network import PeerTransport
+from fencepost.transport.wire import codec
+from fencepost.transport.wire.handshake import NotAMember, hello_to_peer
 
 from .listener_helpers import bodies
 from .peer_world import LIMITS, Recorder, transport_of, until

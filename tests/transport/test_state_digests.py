@@ -8,8 +8,10 @@ import pytest
 from msgspec import structs
 
 from fencepost.raft.core.messages import StateDigest, TimeoutNow
-from fencepost.transport import handshake, peer_link, peer_port
-from fencepost.transport.peers import PeerTransport
+from fencepost.transport.peers import link as peer_link
+from fencepost.transport.peers import port as peer_port
+from fencepost.transport.peers.network import PeerTransport
+from fencepost.transport.wire import handshake
 
 from ..core.planting import planted
 from .peer_world import SocketCluster

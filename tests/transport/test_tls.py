@@ -12,13 +12,13 @@ from structlog.testing import capture_logs
 
 from fencepost import Client, Command, Credentials, HandshakeRefused, TlsFailed
 from fencepost.raft.principal import Certificate
-from fencepost.runtime.authority import Authority, describe, replace_files
+from fencepost.runtime.certificates import Authority, describe, replace_files
 from fencepost.transport.address import is_loopback, parse_address
-from fencepost.transport.handshake import hello_of_client
 from fencepost.transport.server import HANDSHAKES_MAX
 from fencepost.transport.tls.credentials import NodeCredentials
 from fencepost.transport.tls.node import NodeTls
 from fencepost.transport.tls.server import BURST_S, HANDSHAKE_BYTES_MAX, HandshakeQueue
+from fencepost.transport.wire.handshake import hello_of_client
 
 from .certificates import Pki, client_hello
 from .peer_world import LIMITS, transport_of, until

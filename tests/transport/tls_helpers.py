@@ -4,7 +4,7 @@ from fencepost import Client
 from fencepost.raft.principal import ANONYMOUS, Principal
 from fencepost.transport.address import ThreadResolver
 from fencepost.transport.dialling import OutgoingConnection, dial
-from fencepost.transport.handshake import hello_of_client, hello_to_peer
+from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer
 
 from .samples import local_node
 from .world import DEADLINE_S, FakeNode

@@ -11,7 +11,7 @@ from starlette.types import ASGIApp
 from fencepost import Outbox, Worker
 from fencepost.raft.ports import AttemptOutcome, Guarantee
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
-from fencepost.transport.http_port import HttpPort
+from fencepost.transport.http.port import HttpPort
 
 from ..resources.subjects import attempt_of, token
 from .processes import SECRET

@@ -12,7 +12,7 @@ from fencepost.jepsen.cluster.servers import free_port
 from fencepost.raft.ports import Guarantee
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.testing import effect_contract
-from fencepost.transport.http_port import HttpPort
+from fencepost.transport.http.port import HttpPort
 
 from ..testing_kit import handlers
 from .processes import SECRET

@@ -183,8 +183,8 @@ class Client(AdminClient):
         :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
         """
         from .channel import session_of  # Imported here, because most programs hold no scope.
-        from .claim import terms_of
         from .holder import Campaign
+        from .lease import terms_of
 
         terms = terms_of(scope, ttl_s, margin_s, holder, timeout_s)
         return Campaign(

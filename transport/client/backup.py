@@ -21,8 +21,8 @@ from .calls import Call
 from .engine import Engine
 
 if TYPE_CHECKING:
-    from ...storage.backup_files import BackupFile, BackupLabel
-    from ...storage.backup_paths import Target
+    from ...storage.backup.files import BackupFile, BackupLabel
+    from ...storage.backup.paths import Target
 
 _R = TypeVar("_R")
 
@@ -62,7 +62,7 @@ def backup_of(file: BackupFile) -> Backup:
 def new_label(cluster_id: str, incarnation: int, node_id: str, snapshot: Snapshot) -> BackupLabel:
     from importlib import metadata
 
-    from ...storage.backup_files import BackupLabel
+    from ...storage.backup.files import BackupLabel
 
     return BackupLabel(cluster_id, incarnation, node_id, metadata.version("fencepost"), time.time_ns(), snapshot)
 
@@ -103,7 +103,7 @@ async def _leader_address(engine: Engine, timeout_s: float) -> str:
 
 
 async def save_from_node(ask: Ask, target: Target, overwrite: bool) -> Backup:
-    from ...storage.backup_paths import BackupWriter  # Most clients never need the storage package.
+    from ...storage.backup.paths import BackupWriter  # Most clients never need the storage package.
 
     # One thread does all the writing, so after a cancellation the cleanup waits for the write in progress.
     thread = ThreadPoolExecutor(1, "fencepost-backup")

@@ -22,8 +22,8 @@ from ...raft.metadata import METADATA_LEVEL
 from ...raft.ports import Answer, AnswerStatus
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
-from ..codec import Welcome, encode_propose, encode_submit
-from ..handshake import check_welcome_to_client
+from ..wire.codec import Welcome, encode_propose, encode_submit
+from ..wire.handshake import check_welcome_to_client
 from .link import ClientLink, ClientOptions
 from .requests import (
     Request,

@@ -13,7 +13,7 @@ from ...raft.coordination.token import ScopeToken
 from ...raft.core.errors import CommandInvalid, FencepostError, LeaseLost, NoLeader, Outcome, ScopeHeld
 from ...raft.values import suggested
 from ..backoff import Backoff
-from .claim import DRIFT, Claim, LeaseState, Terms
+from .lease import DRIFT, Claim, LeaseState, Terms
 from .session import Session
 
 

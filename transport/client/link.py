@@ -13,11 +13,11 @@ from ...raft.core.errors import Busy, CommandInvalid, FrameInvalid, HandshakeRef
 from ...raft.ports import Answer, Randomness
 from ..address import Resolver, describe_failure, parse_address
 from ..backoff import Backoff
-from ..codec import FrameType, Welcome, encode_call, error_of
 from ..dialling import OutgoingConnection, dial
-from ..framing import BODY_BYTES_MAX
-from ..handshake import hello_of_client
 from ..tls.credentials import Credentials
+from ..wire.codec import FrameType, Welcome, encode_call, error_of
+from ..wire.framing import BODY_BYTES_MAX
+from ..wire.handshake import hello_of_client
 
 _ANSWER = int(FrameType.ANSWER)
 

@@ -24,7 +24,7 @@ from ...raft.metadata import METADATA_LEVEL, without_trace
 from ...raft.outbox.codec import METADATA_HEAD, decode_submission, encode, with_metadata
 from ...raft.ports import Answer
 from ...raft.values import suggested
-from ..codec import ErrorBody, error_of
+from ..wire.codec import ErrorBody, error_of
 from .endpoints import Endpoints
 from .link import ClientLink
 from .uncertainty import after_unknown

@@ -22,7 +22,7 @@ from ...raft.logs import get_logger
 from ...raft.ports import Randomness
 from ..alarm import Alarm
 from ..backoff import Backoff
-from .claim import Claim, LeaseState, Terms
+from .lease import Claim, LeaseState, Terms
 from .requests import closed_error
 
 _LOG = get_logger("fencepost.client")

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import ConfigurationError, TlsFailed
-from ...resources.common.settings import (
+from ...raft.settings import (
     BOOL,
     DURATION,
     NAME,

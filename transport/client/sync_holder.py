@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from ...raft.core.errors import TransportError
-from .claim import LeaseState
 from .holder import Campaign, Holding, Leader
+from .lease import LeaseState
 
 Submit = Callable[[Coroutine[Any, Any, Any]], Future[Any]]
 

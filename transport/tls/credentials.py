@@ -15,7 +15,7 @@ from msgspec import structs
 from ...raft.core.errors import TlsFailed
 from ...raft.principal import Certificate
 from ..address import is_loopback
-from ..codec import Hello
+from ..wire.codec import Hello
 from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer

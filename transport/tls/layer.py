@@ -14,8 +14,8 @@ from typing import Any, cast
 
 from ...raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed, TransportError
 from ...raft.principal import Certificate
-from ..codec import FrameType, decode_body, error_of
-from ..framing import FrameDecoder
+from ..wire.codec import FrameType, decode_body, error_of
+from ..wire.framing import FrameDecoder
 from .certificate import certificate_of
 from .contexts import explain
 

@@ -7,13 +7,13 @@ from ....raft.core import (
     commitment,
     election,
     install_snapshot,
-    leading,
     membership,
     quorum,
     read_index,
     snapshot,
     transfer,
 )
+from ....raft.core import leader_timers as leading
 from ....raft.core.log import RaftLog
 from ....raft.core.progress import Progress
 from ....raft.core.state import RaftState

@@ -7,7 +7,7 @@ from ....raft.coordination.machine import CoordinationMachine
 from ....raft.node.leases.keeper import LeaseKeeper
 from ....raft.node.leases.quorum import Quorum
 from ....runtime.guards.tokens import check_scope
-from ....transport.client.claim import Claim
+from ....transport.client.lease import Claim
 from ....transport.client.session import Session
 from ..schedule import Focus
 from .mutant import Mutant, mutants_of

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from ....storage import chain, log_store, records, recovery, statefiles
-from ....storage.entry_reader import EntryIndex, EntryReader
-from ....storage.log_store import FileLogStore
-from ....storage.recovery import Replay
-from ....storage.segments import ActiveSegment
-from ....storage.snapshot_files import Draft
-from ....storage.tail import LogTail
-from ....storage.volumes import VolumeFiles
+from ....storage import statefiles
+from ....storage.log import chain, records, recovery
+from ....storage.log import store as log_store
+from ....storage.log.entry_reader import EntryIndex, EntryReader
+from ....storage.log.recovery import Replay
+from ....storage.log.segments import ActiveSegment
+from ....storage.log.store import FileLogStore
+from ....storage.log.tail import LogTail
+from ....storage.snapshots.files import Draft
+from ....storage.snapshots.volumes import VolumeFiles
 from .mutant import mutants_of
 
 _mutant = mutants_of("storage")

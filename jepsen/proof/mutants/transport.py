@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ....transport import codec
-from ....transport.framing import FrameDecoder
+from ....transport.wire import codec
+from ....transport.wire.framing import FrameDecoder
 from .mutant import mutants_of
 
 _mutant = mutants_of("transport")

@@ -1,0 +1,176 @@
+"""Creates a data directory from a saved snapshot.
+
+Each node is restored separately from the same file, with the same state, configuration and incarnation and its own
+instance id. The incarnation is higher than the file's, so nodes and resources refuse survivors of the old cluster.
+
+For crash safety the identity file is renamed last, after the snapshot has been written and read back. Until then the
+directory holds ``identity.restoring``: no node starts on it, and the next restore starts over.
+
+The new log is empty and continues after the snapshot, in its term and with no vote.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from ...raft.core.configuration import Configuration, ConfigurationInvalid, check_configuration, leave_joint
+from ...raft.core.entry import Snapshot
+from ...raft.core.errors import ConfigurationError, DirectoryOccupied
+from ...raft.logs import get_logger
+from ..directory.formatting import (
+    BOOT,
+    FORMATTING,
+    IDENTITY,
+    INSTANCES,
+    LOCK,
+    LOG,
+    RESTORING,
+    SNAPSHOTS,
+    Identity,
+    format_directory,
+    is_directory,
+    names_in,
+)
+from ..directory.identity import make_root, take_lock
+from ..disk import Disk, RealDisk
+from ..failures import disk_errors
+from ..snapshots.files import Draft
+from ..snapshots.receiver import SnapshotReceiver
+from ..snapshots.store import verified, verify
+from ..snapshots.volumes import VolumeFiles
+from ..statefiles import TEMPORARY
+from .files import BackupFile, backup_contents, damaged
+
+_log = get_logger("fencepost.storage")
+
+_EMPTY = frozenset({LOCK, "lost+found"})
+_UNFINISHED = frozenset({RESTORING, LOG, SNAPSHOTS, BOOT, INSTANCES})
+"""What an interrupted restore may leave."""
+
+WRITING = "restoring" + TEMPORARY
+
+
+class Restored(NamedTuple):
+    """A data directory that was made from a saved snapshot."""
+
+    path: Path
+    identity: Identity
+    snapshot: Snapshot
+    """The restored snapshot, relabelled with the new cluster's configuration."""
+
+
+def restored_configuration(before: Configuration, members: Mapping[str, str] | None) -> Configuration:
+    """The initial configuration of a cluster restored from a snapshot whose configuration is ``before``.
+
+    ``members`` maps the new voters' node ids to their peer addresses. If it is None, the snapshot's members are kept,
+    and a joint configuration is completed. Raises ConfigurationError.
+    """
+    if members is None:
+        return leave_joint(before) if before.is_joint else before
+    again = sorted(set(members) & set(before.retired))
+    if again:
+        raise ConfigurationError(
+            f"{', '.join(again)} {'was' if len(again) == 1 else 'were'} removed from the cluster permanently; "
+            "ids cannot be reused",
+            next_step="give the node another id",
+        )
+    addresses = tuple(sorted((node, address) for node, address in members.items() if address))
+    made = Configuration(tuple(sorted(members)), retired=before.retired, addresses=addresses)
+    try:
+        check_configuration(made)
+    except ConfigurationInvalid as error:
+        raise ConfigurationError(str(error), next_step="name the nodes of the restored cluster") from error
+    return made
+
+
+def restore_directory(
+    path: str | os.PathLike[str],
+    file: BackupFile,
+    *,
+    node_id: str,
+    configuration: Configuration,
+    incarnation: int,
+    read_state: Callable[[Iterator[bytes]], object],
+    disk: Disk | None = None,
+    entropy: Callable[[int], bytes] = os.urandom,
+) -> Restored:
+    """Make the data directory of ``node_id``, a member of ``configuration``, from a saved snapshot.
+
+    ``read_state(contents)`` receives the written snapshot and must raise if this version cannot read it. Raises
+    DirectoryOccupied if the directory is not empty, DirectoryLocked, SnapshotDamaged, StorageFormatUnknown,
+    StorageFull, StorageError, and any error from ``read_state``.
+    """
+    root = Path(path).absolute()
+    disk = RealDisk() if disk is None else disk
+    if node_id not in configuration.members:
+        raise ConfigurationError(
+            f"{node_id} is not a member of the restored cluster, {', '.join(configuration.members)}",
+            next_step="choose one of them, or list new members: --nodes n1=HOST:PORT,…",
+        )
+    if incarnation <= file.label.incarnation:
+        raise ConfigurationError(f"incarnation {incarnation} is not above that of the file, {file.label.incarnation}")
+    _refuse_occupied(disk, root)
+    make_root(disk, root)
+    lock = take_lock(disk, root)
+    try:
+        _refuse_occupied(disk, root)
+        identity = Identity(file.label.cluster_id, incarnation, node_id, entropy(16).hex(), configuration.voters)
+        snapshot = file.label.snapshot._replace(configuration=configuration)
+
+        def fill() -> None:
+            _write_snapshot(disk, root, file, identity, snapshot, read_state)
+
+        _clear(disk, root)
+        format_directory(disk, root, identity, entropy, marker=RESTORING, fill=fill)
+    finally:
+        lock.release()
+    _log.info("directory_restored", path=os.fspath(root), node=node_id, index=snapshot.last_index)
+    return Restored(root, identity, snapshot)
+
+
+def _refuse_occupied(disk: Disk, root: Path) -> None:
+    """Accept only an empty directory or the remains of an interrupted restore."""
+    if not is_directory(disk, root):
+        return
+    names = {name.removesuffix(TEMPORARY) for name in names_in(disk, root)} - _EMPTY
+    allowed = _UNFINISHED if RESTORING in names else frozenset[str]()
+    if names <= allowed:
+        return
+    found = "a data directory" if IDENTITY in names or FORMATTING in names else ", ".join(sorted(names)[:5])
+    raise DirectoryOccupied(
+        f"{root} holds {found}; nothing was changed",
+        next_step="name an empty or missing directory; existing data is never overwritten",
+    )
+
+
+def _clear(disk: Disk, root: Path) -> None:
+    """Delete the remains of an interrupted restore, which no node has used."""
+    with disk_errors("clearing", root):
+        for folder in (LOG, SNAPSHOTS):
+            if is_directory(disk, root / folder):
+                for name in sorted(disk.list_directory(root / folder)):
+                    disk.unlink(root / folder / name)
+                disk.sync_directory(root / folder)
+
+
+def _write_snapshot(
+    disk: Disk,
+    root: Path,
+    file: BackupFile,
+    identity: Identity,
+    snapshot: Snapshot,
+    read_state: Callable[[Iterator[bytes]], object],
+) -> None:
+    draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, identity.owner)
+    receiver = SnapshotReceiver(draft, VolumeFiles(disk, root / SNAPSHOTS))
+    for part in backup_contents(disk, file):  # Verifies the checksum.
+        receiver.append(part)
+    if not receiver.complete:
+        raise damaged(file.path, "its contents do not match its header")
+    written = draft.publish()
+    # Read the copy back: the disk may have corrupted it.
+    verify(disk, written)
+    read_state(verified(disk, written))

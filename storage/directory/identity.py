@@ -1,0 +1,307 @@
+"""Opens and locks a data directory, and checks that it belongs to this node.
+
+::
+
+    DIR/lock         locked by the operating system while the directory is open
+    DIR/identity     cluster id, incarnation, node id, instance id, voters, feature level
+    DIR/boot         how often the directory was opened
+    DIR/instances    the instance id of each known peer
+    DIR/log/         the log
+    DIR/reserve      a file that is deleted to free space on a full disk
+    DIR/snapshots/   snapshots and their volumes
+
+The **instance id** is chosen at random when the directory is formatted. Peers remember it, so they notice if a node
+returns with a wiped disk. The ``identity`` file is renamed into place last: if it exists, formatting completed, and a
+directory whose formatting was interrupted is formatted again.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from ...raft.core.errors import (
+    DirectoryLocked,
+    DirectoryMismatch,
+    DirectoryOccupied,
+    DirectoryOfOtherCluster,
+    DirectoryOfOtherNode,
+)
+from ..disk import Disk, Lock, RealDisk
+from ..failures import corrupt_file, disk_errors, disk_failure
+from ..log.segments import clear_temporaries
+from ..statefiles import TEMPORARY, read_optional, read_state, write_state
+from .formatting import (
+    BOOT,
+    FORMATTING,
+    IDENTITY,
+    INSTANCES,
+    LOCK,
+    LOG,
+    RECOVERING,
+    RESTORING,
+    SNAPSHOTS,
+    Identity,
+    decode_identity,
+    format_directory,
+    is_directory,
+    names_in,
+    refuse_orphaned,
+    refuse_unfinished,
+    require_string,
+    write_identity,
+)
+from .reserve import RESERVE, RESERVE_BYTES, Reserve
+
+_OURS = frozenset({LOCK, IDENTITY, FORMATTING, RESTORING, RECOVERING, BOOT, INSTANCES, LOG, SNAPSHOTS, RESERVE})
+_FOREIGN_ALLOWED = frozenset({"lost+found"})
+"""A fresh file system mounted as the data directory is as good as an empty directory."""
+
+
+class DataDirectory:
+    """An open and locked data directory. Made by :meth:`open`; use from one thread."""
+
+    def __init__(
+        self,
+        path: Path,
+        identity: Identity,
+        *,
+        boot: int,
+        created: bool,
+        instances: dict[str, str],
+        disk: Disk,
+        lock: Lock,
+        entropy: Callable[[int], bytes],
+        reserve: Reserve,
+    ) -> None:
+        self.path = path
+        self.cluster_id = identity.cluster_id
+        self.incarnation = identity.incarnation
+        self.node_id = identity.node_id
+        self.instance_id = identity.instance_id
+        self.voters = identity.voters
+        self.level = identity.level
+        self.boot = boot
+        """How many times the directory has been opened, including this time."""
+        self.created = created
+        """Whether the directory was formatted when it was opened this time."""
+        self.disk = disk
+        self.entropy = entropy
+        self.reserve = reserve
+        self.log_path = path / LOG
+        self.snapshots_path = path / SNAPSHOTS
+        self._instances = instances
+        self._lock = lock
+
+    @classmethod
+    def open(
+        cls,
+        path: str | os.PathLike[str],
+        *,
+        cluster_id: str,
+        node_id: str,
+        voters: Sequence[str],
+        incarnation: int = 1,
+        disk: Disk | None = None,
+        entropy: Callable[[int], bytes] = os.urandom,
+        recovering: bool = False,
+        reserve_bytes: int = RESERVE_BYTES,
+    ) -> DataDirectory:
+        """Lock the directory and check that it belongs to this node. Formats it if it is empty or missing.
+
+        ``voters`` and ``incarnation`` apply only to a new directory. ``recovering`` allows an unfinished forced
+        recovery. ``reserve_bytes`` are set aside for a full disk (0: none). Raises DirectoryLocked,
+        DirectoryOfOtherNode, DirectoryOfOtherCluster, DirectoryOccupied (foreign files), DirectoryUnfinished,
+        StorageFormatUnknown (nothing was changed), StorageCorrupt (including IdentityMissing), StorageFull,
+        StorageError.
+        """
+        root = Path(path).absolute()
+        disk = RealDisk() if disk is None else disk
+        make_root(disk, root)
+        _refuse_foreign(disk, root)
+        lock = take_lock(disk, root)
+        try:
+            if not recovering:
+                refuse_unfinished(disk, root)
+            identity = _find_identity(disk, root)
+            created = identity is None
+            if identity is None:
+                identity = Identity(cluster_id, incarnation, node_id, entropy(16).hex(), tuple(voters))
+                format_directory(disk, root, identity, entropy)
+            else:
+                _refuse_other(root, identity, cluster_id, node_id)
+            instances = _read_instances(disk, root)
+            reserve = Reserve(disk, root, reserve_bytes)
+            boot = reserve.retry_if_full(lambda: _increment_boot(disk, root))
+            reserve.make(_free_bytes(disk, root))
+            return cls(
+                root,
+                identity,
+                boot=boot,
+                created=created,
+                instances=instances,
+                disk=disk,
+                lock=lock,
+                entropy=entropy,
+                reserve=reserve,
+            )
+        except BaseException:
+            lock.release()
+            raise
+
+    def known_instances(self) -> dict[str, str]:
+        """A copy of the instance ids of all peers seen so far, by node id."""
+        return dict(self._instances)
+
+    def remember_instance(self, node_id: str, instance_id: str) -> None:
+        """Durably record a peer's instance id.
+
+        Raises DirectoryMismatch if the peer had a different one, which means that its disk was replaced. Raises
+        StorageFull or StorageError if the write fails.
+        """
+        known = self._instances.get(node_id)
+        if known == instance_id:
+            return
+        if known is not None:
+            raise DirectoryMismatch(
+                f"node {node_id} was instance {known} and is now {instance_id}: "
+                "its data directory was wiped or replaced",
+                next_step=f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED",
+            )
+        instances = {**self._instances, node_id: instance_id}
+        self.reserve.retry_if_full(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))
+        self._instances = instances
+
+    def record_level(self, level: int) -> None:
+        """Record the feature level, so that older versions refuse the directory. Raises StorageError."""
+        identity = Identity(self.cluster_id, self.incarnation, self.node_id, self.instance_id, self.voters, level)
+        self.reserve.retry_if_full(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
+        self.level = level
+
+    def close(self) -> None:
+        """Release the lock. Close the log store first. Safe to call twice."""
+        self._lock.release()
+
+
+def read_identity(disk: Disk, root: Path) -> Identity:
+    """The identity of a directory, without opening it.
+
+    Raises StorageCorrupt, StorageFormatUnknown; DirectoryMismatch if there is none.
+    """
+    return decode_identity(root / IDENTITY, read_optional(disk, root / IDENTITY))
+
+
+# -- checks before anything is touched --------------------------------------------------------------
+
+
+def make_root(disk: Disk, root: Path) -> None:
+    """Create the directory and any missing parents, syncing each before the next."""
+    missing: list[Path] = []
+    place = root
+    with disk_errors("making", root):
+        while not is_directory(disk, place):
+            missing.append(place)
+            place = place.parent
+        # An earlier process may have been killed after creating `place` but before syncing its parent, so sync it now.
+        # If the parent is unreadable or read-only, this node cannot have created `place`, and the error is ignored.
+        try:
+            disk.sync_directory(place.parent)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL):
+                raise
+        for directory in reversed(missing):
+            disk.make_directory(directory)
+            disk.sync_directory(directory.parent)
+
+
+def _refuse_foreign(disk: Disk, root: Path) -> None:
+    names = names_in(disk, root)
+    foreign = sorted(
+        name for name in names - _FOREIGN_ALLOWED if name not in _OURS and name.removesuffix(TEMPORARY) not in _OURS
+    )
+    if foreign and IDENTITY not in names:
+        raise DirectoryOccupied(
+            f"{root} is not empty and not a fencepost data directory: it holds {', '.join(foreign[:5])}",
+            next_step="name an empty or missing directory as data_dir",
+        )
+
+
+def _refuse_other(root: Path, identity: Identity, cluster_id: str, node_id: str) -> None:
+    """Refuse a directory of another node or cluster, naming both."""
+    if identity.node_id != node_id:
+        raise DirectoryOfOtherNode(
+            f"{root} belongs to node {identity.node_id} and was opened as node {node_id}",
+            next_step="start the node with its own data directory",
+        )
+    if identity.cluster_id != cluster_id:
+        raise DirectoryOfOtherCluster(
+            f"{root} belongs to cluster {identity.cluster_id} and was opened for cluster {cluster_id}",
+            next_step="start the node with its cluster's configuration",
+        )
+
+
+def take_lock(disk: Disk, root: Path) -> Lock:
+    """Lock the directory. Raises DirectoryLocked, naming the process that holds it, or StorageError."""
+    path = root / LOCK
+    try:
+        return disk.lock(path, f"process {os.getpid()}\n")
+    except BlockingIOError as error:
+        raise DirectoryLocked(
+            f"{root} is open in another process{_holder(disk, path)}",
+            next_step="stop that process, or start this node with a data directory of its own",
+        ) from error
+    except OSError as error:
+        raise disk_failure(error, "locking", path) from error
+
+
+def _holder(disk: Disk, path: Path) -> str:
+    try:
+        note = disk.read(path).decode("ascii", "replace").strip()
+    except OSError:
+        return ""
+    return f" ({note[:80]})" if note else ""
+
+
+# -- reading state files ----------------------------------------------------------------------------
+
+
+def _find_identity(disk: Disk, root: Path) -> Identity | None:
+    """The directory's identity, or None if it is unused and may be formatted."""
+    data = read_optional(disk, root / IDENTITY)
+    if data is None:
+        refuse_orphaned(disk, root)
+        return None
+    return decode_identity(root / IDENTITY, data)
+
+
+def _read_instances(disk: Disk, root: Path) -> dict[str, str]:
+    path = root / INSTANCES
+    body = read_state(disk, path, INSTANCES)
+    try:
+        return {require_string(node): require_string(instance) for node, instance in body.items()}
+    except TypeError as error:
+        raise corrupt_file(path, str(error)) from error
+
+
+def _free_bytes(disk: Disk, root: Path) -> int:
+    """The free space on the file system; 0 if it cannot be measured."""
+    try:
+        return disk.free_bytes(root)
+    except OSError:
+        return 0
+
+
+def read_boot(disk: Disk, root: Path) -> int:
+    boot = read_state(disk, root / BOOT, BOOT).get("boot")
+    if type(boot) is not int or boot < 0:
+        raise corrupt_file(root / BOOT, "its count is missing")
+    return boot
+
+
+def _increment_boot(disk: Disk, root: Path) -> int:
+    clear_temporaries(disk, root)
+    boot = read_boot(disk, root) + 1
+    write_state(disk, root / BOOT, BOOT, {"boot": boot})
+    return boot

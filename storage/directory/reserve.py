@@ -1,0 +1,108 @@
+"""A reserve file that is deleted to allow a few more writes on a full disk.
+
+Recovering from a full disk needs space too: a restart updates the boot count, truncation and compaction rewrite the
+manifest, and shutdown seals the log. The reserve is created at the first start, and again once there is ample space.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable
+from pathlib import Path
+from threading import Lock
+from typing import TypeVar
+
+from ...raft.core.errors import StorageFull
+from ...raft.logs import get_logger
+from ..disk import Disk, write_fully
+from ..failures import disk_failure, is_full
+from ..log.segments import zeros_ahead
+from ..statefiles import create_anew
+
+_log = get_logger("fencepost.storage")
+_T = TypeVar("_T")
+
+RESERVE = "reserve"
+RESERVE_BYTES = 4 << 20
+FREE_SPACE_FACTOR = 4
+"""The reserve is created only if this multiple of its size is free."""
+
+
+class Reserve:
+    """The file ``reserve`` of a data directory. Used by any thread."""
+
+    def __init__(self, disk: Disk, root: Path, size: int) -> None:
+        """``size`` is in bytes, and 0 disables the reserve. The file is created later, by :meth:`make`."""
+        self._disk = disk
+        self._path = root / RESERVE
+        self._size = size
+        self._lock = Lock()
+        try:
+            self._held = size > 0 and disk.size(self._path) >= size
+        except FileNotFoundError:
+            self._held = False
+        except OSError as error:
+            raise disk_failure(error, "looking at", self._path) from error
+
+    @property
+    def held(self) -> bool:
+        return self._held
+
+    def make(self, free_bytes: int) -> bool:
+        """Create the file if it is missing and there is space. Returns whether it was created.
+
+        Raises StorageError, but not StorageFull.
+        """
+        with self._lock:
+            if self._held or not self._size or free_bytes < FREE_SPACE_FACTOR * self._size:
+                return False
+            try:
+                self._write()
+            except OSError as error:
+                if is_full(error):
+                    with contextlib.suppress(OSError):
+                        self._disk.unlink(self._path)
+                    return False
+                raise disk_failure(error, "reserving", self._path) from error
+            self._held = True
+            return True
+
+    def _write(self) -> None:
+        file = create_anew(self._disk, self._path)
+        try:
+            written = 0
+            while written < self._size:
+                written += write_fully(file, written, [zeros_ahead(self._size - written)])
+            file.sync()
+        finally:
+            file.close()
+        self._disk.sync_directory(self._path.parent)
+
+    def give_up(self) -> bool:
+        """Delete the file to free space on a full disk. Returns whether it was deleted."""
+        with self._lock:
+            if not self._held:
+                return False
+            self._held = False
+            try:
+                self._disk.unlink(self._path)
+                self._disk.sync_directory(self._path.parent)
+            except OSError:
+                return False
+        _log.error(
+            "reserve_given_up",
+            file=os.fspath(self._path),
+            bytes=self._size,
+            next_step="free space now, or the node will stop (STORAGE_FULL)",
+        )
+        return True
+
+    def retry_if_full(self, act: Callable[[], _T]) -> _T:
+        """Call ``act``, which must be safe to repeat. On StorageFull, release the reserve and retry once."""
+        try:
+            return act()
+        except StorageFull:
+            if not self.give_up():
+                raise
+        return act()

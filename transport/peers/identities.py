@@ -1,0 +1,146 @@
+"""Tracks the data directory and process of each peer, to detect replaced disks and copied directories.
+
+A node id is permanently bound to the first instance (data directory) seen with it, even if the node is not currently a
+peer. A directory's boot number increases each time it is opened. A second process with the same number therefore runs
+on a copy, and a process with a lower number runs on a stale copy. Both are refused.
+
+A higher number means either a restart or a copy of a running node's directory. The new process must wait while a
+connection to the earlier process is open, so this node never accepts votes or acknowledgements from two processes under
+one id. If the earlier process still answers a ping, the new one is a copy. The copy lacks the original's later votes
+and entries, so it is told to exit, and stays refused even after the original has stopped. Only the process with the
+higher number is ever told to exit, so peers that disagree cannot stop both processes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+from ...raft.core.errors import DirectoryCopied, HandshakeRefused, StorageError, TransportError
+from ...raft.core.level import LevelUnsupported, check_supported
+from ...raft.logs import get_logger
+from ..connection import FramedConnection
+from ..wire.codec import Hello, Welcome
+from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome
+
+_log = get_logger("fencepost.transport")
+
+
+class Acquaintances:
+    """``remember_instance(node_id, instance_id)`` persists a new instance before the peer is admitted. ``on_failure``
+    is called if that fails with a disk error.
+    """
+
+    def __init__(
+        self,
+        node: LocalNode,
+        known_instances: Mapping[str, str],
+        remember_instance: Callable[[str, str], None] | None,
+        on_failure: Callable[[BaseException], None] | None,
+    ) -> None:
+        self._node = node
+        self._known_instances = dict(known_instances)
+        self._remember_instance = remember_instance
+        self._on_failure = on_failure
+        self._processes: dict[tuple[str, str], tuple[int, str]] = {}
+        """By node and instance: the highest boot number seen, and its process."""
+        self._told: set[tuple[str, str]] = set()
+        self._connections: dict[str, list[FramedConnection]] = {}
+        """By node: the connections on which its current process was admitted."""
+        self._copies: dict[str, set[str]] = {}
+        """By node: the processes that appeared while an earlier one was proved to be running."""
+        self.peers: Collection[str] = ()
+        """The ids in this node's list of peers."""
+        self.retired: frozenset[str] = frozenset()
+        """The ids of former members."""
+
+    def welcomed(self, peer: str, welcome: Welcome) -> None:
+        """Check a peer that this node dialled. Raises :class:`HandshakeRefused` or a storage error."""
+        check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
+        self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
+        self._check_level(welcome)
+        self._remember(peer, welcome.instance_id)
+
+    def greeted(self, hello: Hello) -> None:
+        """Check a peer that dialled this node. Raises the same errors as ``check_welcome``."""
+        check_peer_hello(
+            self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
+        )
+        self._check_process(hello.node_id, hello.instance_id, hello.boot, hello.process, dialled=False)
+        self._check_level(hello)
+        self._remember(hello.node_id, hello.instance_id)
+
+    def _check_level(self, peer: Hello | Welcome) -> None:
+        try:
+            check_supported(peer.level, peer.level_needs, f"the cluster of node {peer.node_id}")
+        except LevelUnsupported as error:
+            if self._on_failure is not None:
+                self._on_failure(error)
+            # Sending the LevelUnsupported error itself would stop the peer too.
+            raise HandshakeRefused(f"node {self._node.node_id} is stopping: {error.message}") from error
+        if self._node.levels is not None:
+            self._node.levels.admit(peer.node_id, peer.supported_level, peer.boot)
+
+    def admitted(self, peer: str, connection: FramedConnection) -> None:
+        self._connections[peer] = [*self._open_connections(peer), connection]
+
+    def _open_connections(self, peer: str) -> list[FramedConnection]:
+        return [connection for connection in self._connections.get(peer, ()) if not connection.closed]
+
+    def _check_restart(self, peer: str, process: str, *, dialled: bool) -> None:
+        earlier = self._open_connections(peer)
+        for connection in earlier:
+            connection.probe(lambda: self._copies.setdefault(peer, set()).add(process))
+        if earlier:
+            raise TransportError(f"an earlier process of node {peer} is still connected")
+        if peer in self._copies and peer in self.peers and not dialled:
+            # A supervisor may restart the copy while the original is down.
+            raise TransportError(f"node {peer} has been copied; only the process at its configured address is admitted")
+
+    def _alarm(self, peer: str, process: str, error: DirectoryCopied) -> DirectoryCopied:
+        if (peer, process) not in self._told:
+            self._told.add((peer, process))
+            _log.error("directory_copied", peer=peer, reason=error.message, next_step=error.next_step)
+        return error
+
+    def _check_process(self, peer: str, instance_id: str, boot: int, process: str, *, dialled: bool) -> None:
+        if not process:
+            return  # Older versions do not send it.
+        if process in self._copies.get(peer, ()):
+            running = AlreadyRunning(
+                f"node {peer} is already running; process {process} was started on a copy of its data directory",
+                next_step="delete the copy; to move a node, stop it before copying its directory",
+            )
+            raise self._alarm(peer, process, running)
+        known = self._processes.get((peer, instance_id))
+        if known is None or boot > known[0]:
+            self._check_restart(peer, process, dialled=dialled)
+            self._processes[(peer, instance_id)] = (boot, process)
+        elif (boot, process) != known:
+            what = (
+                "two processes run on copies of one data directory"
+                if boot == known[0]
+                else "it runs on an older copy of its data directory, unless this handshake was delayed"
+            )
+            error = DirectoryCopied(
+                f"node {peer} connected with boot {boot} of instance {instance_id} (process {process}), but boot "
+                f"{known[0]} of it (process {known[1]}) was seen before: {what}",
+                next_step=f"stop every process of {peer}, and keep the directory that was written to last; "
+                "fencepost explain DIRECTORY_COPIED",
+            )
+            raise self._alarm(peer, process, error)
+
+    def _remember(self, peer: str, instance_id: str) -> None:
+        if self._known_instances.get(peer) == instance_id:
+            return
+        if self._remember_instance is not None:
+            try:
+                self._remember_instance(peer, instance_id)
+            except StorageError as error:
+                if type(error) is StorageError and self._on_failure is not None:
+                    # A failed write or fsync is fatal: a retry could succeed without the data being durable. A full
+                    # disk is not fatal.
+                    self._on_failure(error)
+                raise
+            except OSError as error:
+                raise HandshakeRefused(f"the instance of {peer} could not be recorded: {error}") from error
+        self._known_instances[peer] = instance_id

@@ -1,0 +1,103 @@
+"""Connections that peers dialled.
+
+A node normally sends on the connection that it dialled. A joining or lagging node does not know every address yet, so
+it answers such peers on their own connection.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from ...raft.core.errors import FrameInvalid
+from ..server import AcceptedConnection, Port
+from ..wire.codec import MESSAGE_TYPES, FrameType, Hello
+from ..wire.handshake import welcome_to_peer
+from .link import LinkOwner, PeerLimits
+from .send_queues import OutgoingLanes
+
+
+class ArrivalOwner(LinkOwner, Protocol):
+    def greeted(self, hello: Hello) -> None:
+        """Check a peer that dialled this node. Raises :class:`HandshakeRefused` or a storage error."""
+
+    def arrived(self, connection: PeerConnection) -> None: ...
+
+    def departed(self, connection: PeerConnection) -> None: ...
+
+
+class PeerConnection(AcceptedConnection):
+    """An incoming connection from a peer."""
+
+    hello: Hello
+    """Set once the peer is admitted."""
+
+    def __init__(self, server: Port, owner: ArrivalOwner, limits: PeerLimits) -> None:
+        super().__init__(server)
+        self._owner = owner
+        self._receive = owner.handler.receive
+        self._limits = limits
+        self._lanes: OutgoingLanes | None = None
+        """Created by the first send."""
+        self.peer = ""
+        self.client_address = ""
+        self.takes_clocks = False
+        self.takes_digests = False
+
+    def received(self, frame_type: int, body: Any) -> None:
+        if self.known and frame_type in MESSAGE_TYPES:
+            self._receive(self.peer, body)
+        elif not self.known and frame_type == FrameType.HELLO:
+            self._greet(body)
+        else:
+            raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on the peer port")
+
+    def _check(self, hello: Hello) -> None:
+        # Check the certificate first: the other checks reveal the cluster id in errors, and persist the instance.
+        if self._server.tls is not None and self.encrypted:
+            self._server.tls.check_node(self.certificate, hello.node_id)
+        self._owner.greeted(hello)
+
+    def _greet(self, hello: Hello) -> None:
+        self.handshake(hello, self._check, welcome_to_peer(self._owner.node))
+        if not self.known:
+            return
+        self.hello = hello
+        self.peer = hello.node_id
+        self.client_address = hello.client_address
+        self.takes_digests = hello.state_digests
+        self.takes_clocks = hello.clocks
+        self._owner.arrived(self)
+
+    def send(self, frame: bytes, *, heartbeat: bool) -> None:
+        """Send to the peer on the connection that it dialled."""
+        if self._way_back().send(frame, heartbeat=heartbeat):
+            self._owner.link_broke(self.peer)
+
+    def send_bulk(self, frame: bytes) -> None:
+        self._way_back().send_bulk(frame)
+
+    def _way_back(self) -> OutgoingLanes:
+        if self._lanes is None:
+            self._lanes = self._limits.lanes(self)
+            self.limit_writes(self._limits.write_buffer_bytes)
+        return self._lanes
+
+    def ponged(self, number: int) -> None:
+        super().ponged(number)
+        if self._lanes is not None:
+            self._lanes.ponged(number)
+
+    def overflowed(self) -> None:
+        if self._lanes is None:
+            self.abort("the peer does not read its pongs")
+
+    def drained(self) -> None:
+        if self._lanes is not None:
+            self._lanes.drained()
+
+    def ended(self) -> None:
+        super().ended()
+        if self._lanes is not None:
+            self._lanes.clear()
+            self._owner.link_broke(self.peer)
+        self._owner.departed(self)
