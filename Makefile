@@ -40,12 +40,12 @@ verify: $(VENV)/dev.stamp
 	$(PY) -m ruff format --no-cache --check .
 	$(PY) -m mypy --cache-dir $(VENV)/mypy
 	$(VENV)/bin/lint-imports --no-cache
-	@$(PY) -B -m tests.house.signs
+	@$(PY) -B -m tests.project.size_report
 
 fix: $(VENV)/dev.stamp
 	$(PY) -m ruff check --no-cache --fix .
 	$(PY) -m ruff format --no-cache .
-	$(PY) -m tests.house.reference
+	$(PY) -m tests.project.reference
 
 prove: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.proof prove --trials 1 --workers 2 --out build/prove.json $(ARGS)
@@ -55,7 +55,7 @@ endure: $(VENV)/dev.stamp
 
 outbox: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
-	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/sources/test_faults.py
+	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/runtime/sources/test_faults.py
 	SHOP_ORDERS=20000 $(VENV)/bin/pytest -m endure -s tests/examples/test_shop_faults.py
 
 soak: $(VENV)/dev.stamp
@@ -77,7 +77,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.large
 
 pictures: $(VENV)/dev.stamp
-	$(PY) -m tests.page.pictures
+	$(PY) -m tests.runtime.http.page.pictures
 
 coverage: $(VENV)/dev.stamp
 	$(PY) -m coverage run -m pytest $(ARGS)

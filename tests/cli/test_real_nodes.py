@@ -9,8 +9,8 @@ from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.raft.core.errors import Busy
 from fencepost.raft.ports import Wait
 
-from ..cluster.operating_helpers import HANDLER, shell
-from ..cluster.support import FAST, LEDGER, credit, fencepost
+from ..end_to_end.operating_helpers import HANDLER, shell
+from ..end_to_end.support import FAST, LEDGER, credit, fencepost
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 

@@ -16,7 +16,7 @@ from hypothesis import example, given, settings
 from fencepost import Client, Command, CommandInvalid, OperationIdReused, Outbox
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.values import DEPTH_MAX, dumps, parse
-from tests.embedding.support import counting
+from tests.runtime.embedding.support import counting
 from tests.strategies import exact, json_texts
 
 from .running import PROGRAM, environment, run

@@ -9,7 +9,7 @@ from fencepost.raft.outbox import archive
 from fencepost.storage.backup.files import BackupDraft
 from fencepost.storage.disk import RealDisk
 
-from ..outbox.archive_helpers import finish
+from ..raft.outbox.archive_helpers import finish
 from ..storage.saved import backup_label
 from .running import run, run_json
 

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import yaml
 
-from ..house.tree import ROOT
+from ..project.tree import ROOT
 
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/fencepost@.service"

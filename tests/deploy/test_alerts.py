@@ -3,7 +3,7 @@ import re
 
 import pytest
 
-from ..house.tree import ROOT
+from ..project.tree import ROOT
 from .files import DEPLOY, alerts, dashboard_queries, tool
 
 # For each alert: a series, its values per minute with at most a harmless blip, and its values in trouble.

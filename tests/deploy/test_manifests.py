@@ -16,7 +16,7 @@ import httpx
 import pytest
 
 from ..cli.running import environment
-from ..cluster.support import LEDGER
+from ..end_to_end.support import LEDGER
 from ..own_network import in_own_network
 from ..waiting import eventually
 from .files import DEPLOY, UNIT, documents, tool

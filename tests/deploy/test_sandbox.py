@@ -12,7 +12,7 @@ import pytest
 from fencepost.jepsen.cluster.local import free_peer_addresses
 
 from ..cli.running import environment
-from ..house.tree import ROOT
+from ..project.tree import ROOT
 from ..servers.postgres import postgres, postgres_server
 from ..servers.program import memory_path
 from ..waiting import eventually

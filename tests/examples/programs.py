@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
-from tests.house.docs_helpers import free_distance
-from tests.house.tree import ROOT, example_files
+from tests.project.docs_helpers import free_distance
+from tests.project.tree import ROOT, example_files
 
 _PORT = re.compile(r"127\.0\.0\.1:(\d+)")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.testing import Cluster, check_state_machine, simulate
-from tests.house.tree import ROOT
+from tests.project.tree import ROOT
 from tests.waiting import eventually_async
 
 from .programs import copied, module, running

@@ -4,8 +4,8 @@ import tomllib
 
 import pytest
 
-from ..house.documents import blocks
-from ..house.tree import ROOT, example_files
+from ..project.documents import blocks
+from ..project.tree import ROOT, example_files
 from ..servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ..waiting import eventually
 from .programs import copied, running

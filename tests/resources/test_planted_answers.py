@@ -14,7 +14,7 @@ from fencepost.resources.common import pruning
 from fencepost.resources.common import query as asking
 from fencepost.resources.common.claim import Claim
 
-from ..core.planting import planted
+from ..raft.core.planting import planted
 from .file_subjects import FileSubject
 from .places_helpers import KEPT, forgets
 from .pruning_helpers import check_fence_and_incarnation, check_forgetting

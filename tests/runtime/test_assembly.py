@@ -38,7 +38,7 @@ def wired_in(source):
 
 def test_no_part_is_wired_outside_the_assembly():
     paths = [path for folder in ("runtime", "cli", "jepsen", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
-    paths.append(ROOT / "tests/node/world.py")
+    paths.append(ROOT / "tests/raft/node/world.py")
     found = {path: parts for path in paths if (parts := wired_in(path.read_text()))}
     assert found.pop(ASSEMBLY) >= {"RaftLoop", "EffectsCoordinator", "ClientService", "SnapshotKeeper"}
     assert found == {}

@@ -17,8 +17,8 @@ from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.definitions import check_definitions, make_resources
 
-from ..house.documents import blocks
-from ..house.tree import ROOT
+from ..project.documents import blocks
+from ..project.tree import ROOT
 from .config_helpers import GOOD, LEDGER, problems, read
 
 KINDS = built_in_kinds()

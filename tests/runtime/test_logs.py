@@ -13,7 +13,7 @@ import pytest
 from fencepost.runtime.stderr import BackgroundWriter
 
 from ..cli.running import environment
-from ..house.tree import ROOT, module_files
+from ..project.tree import ROOT, module_files
 
 PROGRAM = """
 import io, json, sys

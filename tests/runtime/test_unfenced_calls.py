@@ -4,7 +4,7 @@ import re
 
 from fencepost import Client, Command, Wait
 from fencepost.runtime.http.metrics import scrape
-from tests.embedding.support import Post, counting, mailing
+from tests.runtime.embedding.support import Post, counting, mailing
 
 
 async def test_calls_to_a_resource_that_checks_no_token_are_counted(tmp_path):

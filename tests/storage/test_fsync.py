@@ -9,7 +9,7 @@ import pytest
 from fencepost.raft import fsync
 from fencepost.storage.disk import RealDisk
 
-from ..house.tree import ROOT, module_files
+from ..project.tree import ROOT, module_files
 
 F_FULLFSYNC = 51
 

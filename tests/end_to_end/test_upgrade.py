@@ -1,0 +1,220 @@
+"""A rolling upgrade from each release, installed from git, under the load of one of its clients."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from typing import NamedTuple
+
+import pytest
+
+from fencepost.jepsen.cluster.local import node_command, until
+from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL
+from fencepost.transport.tls.credentials import NodeCredentials
+
+from ..deploy.files import tool
+from ..project.tree import ROOT
+from ..transport.certificates import Pki
+from ..transport.tls_helpers import greet
+from .support import FAST, LEDGER, audit, command, unfinished
+
+pytestmark = pytest.mark.endure
+
+
+class Release(NamedTuple):
+    commit: str
+    level: int
+    cluster_module: str
+    """Where that version defines what ``node_command`` imports."""
+    refusal: str
+    """What it says about a directory of the current level."""
+
+
+RELEASES = {
+    "0.1.0": Release("b2a21c8", 1, "cli.local_cluster", "STORAGE_FORMAT_UNKNOWN"),
+    "0.2.0": Release("47e5f8b", 2, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
+}
+SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
+CLIENT = """
+import asyncio, itertools, os, select, sys
+import fencepost
+
+async def submit(client, holder=None):
+    for batch in itertools.count():
+        if select.select([sys.stdin], [], [], 0.02)[0]:
+            return
+        ids = [f"op-{batch}-{n}" for n in range(8)]
+        commands = [fencepost.Command(each, "ledger", "credit", each[-1], b'{"cents":1}') for each in ids]
+        answers = await asyncio.gather(*map(client.submit, commands))
+        assert {answer.state for answer in answers} == {"succeeded"}, answers
+        if holder:
+            await holder.save(b"%d" % batch)  # Raises if the lease was lost.
+        print(*ids, flush=True)
+
+async def main(version, *endpoints):
+    assert fencepost.__version__ == version, fencepost.__version__
+    if version == "0.1.0":
+        async with fencepost.Client(endpoints, timeout_s=120) as client:
+            return await submit(client)
+    credentials = fencepost.Credentials(ca="tls/ca.crt", token=os.environ["TOKEN"])
+    async with fencepost.Client(endpoints, timeout_s=120, credentials=credentials) as client:
+        async with client.lead("job", ttl_s=60) as holder:
+            await submit(client, holder)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def install(commit, tmp_path):
+    """Returns the directory that the release is installed in. It uses this environment's dependencies."""
+    archive = shutil.which("git") and subprocess.run(
+        ["git", "archive", commit], cwd=ROOT, capture_output=True, check=False
+    )
+    if not archive or archive.returncode:
+        pytest.skip(f"needs a git checkout with commit {commit}")
+    source, target = tmp_path / "source", tmp_path / "release"
+    source.mkdir()
+    subprocess.run(["tar", "x"], input=archive.stdout, cwd=source, check=True)
+    offline = ("--no-deps", "--no-index", "--no-build-isolation")
+    subprocess.run([sys.executable, "-m", "pip", "install", "-q", *offline, "--target", target, source], check=True)
+    return target
+
+
+async def replace(cluster, node, program, *, snapshot_from):
+    """Restart ``node`` with another version, so late that it needs a snapshot from that leader."""
+    assert await cluster.stop(node) == {node: 0}
+    stopped_at = (await cluster.leader())["last_index"]
+    await lead(cluster, snapshot_from)
+
+    async def compacted():
+        status = await cluster.leader()
+        return status["first_index"] > stopped_at + 1 and status["commit_index"]
+
+    index = await until(compacted, within_s=60, what="compaction")
+    known = len(cluster.log_lines(node))
+    cluster.commands[node] = program
+    cluster.start(node)
+    await cluster.caught_up(index, node, within_s=60)
+    await logged(cluster, node, "state restored", after=known)
+
+
+async def lead(cluster, node):
+    async def leads():
+        if (await cluster.leader())["node_id"] == node:
+            return True
+        async with cluster.client() as client:
+            transfer = client.call("cluster.transfer_leader", {"target": node}, leader=True)
+            await asyncio.gather(transfer, return_exceptions=True)
+        return False
+
+    await until(leads, within_s=60, what=f"{node} as the leader")
+
+
+async def logged(cluster, node, text, after=0):
+    async def look():
+        return text in str(cluster.log_lines(node)[after:])
+
+    await until(look, within_s=60, what=f"{text!r} in the log of {node}")
+
+
+async def digests_agree(cluster):
+    since = (await cluster.leader())["commit_index"]
+
+    async def look():
+        digests = [status["state_digest"] for status in (await cluster.statuses()).values()]
+        assert not any(digest["differences"] for digest in digests)
+        return sum(digest["agreed_index"] > since for digest in digests) == 3
+
+    await until(look, within_s=120, what="a comparison of state digests")
+
+
+async def upgrade(cluster, level, old, new):
+    async def refused(reason):
+        assert re.search(reason, await command(cluster, "cluster upgrade", 6))
+
+    await command(cluster, f"snapshot save {cluster.folder}/backup")
+    await replace(cluster, "n1", new, snapshot_from="n2")
+    await lead(cluster, "n1")
+    await refused(f"supports only level {level}")
+    await replace(cluster, "n2", new, snapshot_from="n1")
+    await refused(f"n3,? supports only level {level}")
+    await replace(cluster, "n3", new, snapshot_from="n1")
+    assert f"feature level {level} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
+
+    await replace(cluster, "n1", old, snapshot_from="n2")
+    await digests_agree(cluster)
+    await lead(cluster, "n1")
+    await digests_agree(cluster)
+    await replace(cluster, "n1", new, snapshot_from="n2")
+
+    assert f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
+    await digests_agree(cluster)
+    assert {status["feature_level"] for status in (await cluster.statuses()).values()} == {SUPPORTED_LEVEL}
+    for line in ("status", "member list", "check ready", "command show op-0-0"):
+        await asyncio.to_thread(tool, *old, *line.split(), cwd=cluster.folder)
+
+
+async def refuses_tls(cluster):
+    pki = Pki(cluster.folder / "tls")
+    assert "too old for TLS" in await command(cluster, f"status --ca {pki.ca} --timeout 30s", 3)
+    (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")
+
+
+@pytest.mark.parametrize("version", RELEASES)
+async def test_upgrade_under_load_can_go_back_until_the_level_is_raised(make_cluster, tmp_path, version):
+    """The client of 0.2.0 also uses TLS and a token, and holds one lease throughout."""
+    release = RELEASES[version]
+    installed = await asyncio.to_thread(install, release.commit, tmp_path)
+    new = node_command()
+    old = (
+        "env",
+        f"PYTHONPATH={installed}",
+        *(part.replace("jepsen.cluster.local", release.cluster_module) for part in new),
+    )
+    definitions = FAST + SNAPSHOTS + LEDGER
+    cluster = make_cluster(command=old, initial_level=release.level, tls=release.level > 1, definitions=definitions)
+    cluster.start()
+    assert (await cluster.all_ready(within_s=60)).get("feature_level", 1) == release.level
+    token = ""
+    if release.level == 1:
+        await refuses_tls(cluster)
+    else:
+        token = json.loads(await command(cluster, "token create shop --role submit --role scope -o json"))["token"]
+    client = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", "-c", CLIENT, version, *cluster.endpoints.values()),
+        cwd=cluster.folder,
+        env={**os.environ, "PYTHONPATH": str(installed), "TOKEN": token},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    )
+    output = asyncio.create_task(client.stdout.read())
+    try:
+        await upgrade(cluster, release.level, old, new)
+    except BaseException:
+        if client.returncode is None:
+            client.kill()
+        raise
+    finally:
+        client.stdin.close()
+        acknowledged = (await output).decode().split()
+        await client.wait()
+    assert client.returncode == 0
+    await cluster.caught_up((await cluster.leader())["commit_index"])
+
+    await cluster.stop("n3")
+    cluster.prepare("n4")
+    cluster.commands |= {"n3": old, "n4": old}
+    cluster.start("n3", "n4")
+    assert await cluster.exit_code("n3", within_s=60) == 2
+    await logged(cluster, "n3", release.refusal)
+    await logged(cluster, "n4", f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}")
+
+    await cluster.stop()
+    found = audit(cluster, acknowledged, voters=("n1", "n2", "n3"))
+    assert (found.problems, unfinished(found.machine)) == ([], [])
+    assert sorted(row[0] for row in found.entries) == sorted(acknowledged)

@@ -1,0 +1,56 @@
+"""docs/reference/ is up to date and complete."""
+
+from __future__ import annotations
+
+import pytest
+
+from fencepost.cli.main import fencepost as root
+from fencepost.transport.wire.codec import Ping
+
+from . import facts, python_reference, reference
+
+
+def test_the_pages_are_up_to_date() -> None:
+    written = {page.name: page.read_text(encoding="utf-8") for page in reference.FOLDER.iterdir()}
+    assert written == reference.pages(), "run: python -m tests.project.reference"
+
+
+def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "12,345" not in reference.pages()["limits.md"]
+    monkeypatch.setattr("fencepost.raft.node.admission.UNDEFINED_NAMES_MAX", 12_345)
+    assert "12,345" in reference.pages()["limits.md"]
+
+
+def test_a_setting_that_kinds_share_is_listed_once() -> None:
+    page = reference.pages()["configuration.md"].partition("## [sources.NAME]")[0]  # Sources have their own table.
+    assert page.count("| `on_dead` |") == page.count("| `url_env` |") == 1
+
+
+def test_every_json_kind_is_described_and_no_other() -> None:
+    # The error's kind stands in no call: the renderer writes it by itself.
+    assert set(reference.kinds()) | {"Error", "Notice"} == set(facts.KINDS)
+
+
+def test_every_command_is_there() -> None:
+    page = reference.pages()["cli.md"]
+    paths = [path for path, _ in reference.commands(root)]
+    assert len(paths) > 10
+    assert [path for path in paths if f"## {path}\n" not in page] == []
+
+
+def test_every_public_name_and_method_has_a_docstring() -> None:
+    assert list(python_reference.undocumented()) == []
+
+
+def test_a_generated_docstring_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencepost.plugin.__all__", ["Ping"])
+    monkeypatch.setattr("fencepost.plugin.Ping", Ping, raising=False)
+    assert Ping.__doc__, "NamedTuple makes one"
+    assert list(python_reference.undocumented()) == ["fencepost.plugin.Ping"]
+
+
+def test_the_python_page_has_inherited_methods_and_no_wiring() -> None:
+    page = reference.pages()["python.md"]
+    assert all(f"#### {name}\n" in page for name in ("Client.submit", "Client.status"))
+    assert "- `status`. The blocking form of `Client.status`." in page
+    assert "Outbox.bind" not in page

@@ -1,0 +1,19 @@
+"""The conformance suite on a folder of files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ...servers.program import memory_path
+from ..contract import FencedContract
+from ..file_subjects import FileSubject
+
+__all__ = ["memory_path"]
+
+
+class TestFile(FencedContract):
+    @pytest.fixture
+    def subject(self, memory_path: Path) -> FileSubject:
+        return FileSubject(memory_path)

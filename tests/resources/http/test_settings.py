@@ -1,0 +1,206 @@
+"""What the settings of an HTTP resource do to its requests: address, headers, TLS and a forward proxy."""
+
+import asyncio
+import shutil
+import socket
+import ssl
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from fencepost import ConfigurationError, Outcome, ResourceUnavailable
+from fencepost.resources.common import http_pool
+from fencepost.runtime.config_file import load
+
+from ...servers.raw import forward_proxy, raw_server
+from ...servers.scripted import scripted
+from ...transport.certificates import Pki
+from ..closing import closing
+from ..subjects import attempt_of, token
+
+__all__ = ["scripted"]
+
+NODE = """cluster.id = "c"
+node = {id = "n1", data_dir = "n1", peer = "127.0.0.1:7001", client = "127.0.0.1:7101"}
+[resources.api]
+kind = "http"
+"""
+LOGIN = b"Basic bWU6aHVudGVyLzI="  # me:hunter/2
+
+
+@pytest.fixture
+def api(tmp_path):
+    @asynccontextmanager
+    async def api(settings, effect="", **environment):
+        (tmp_path / "n1.toml").write_text(f"{NODE}{settings}\n[resources.api.effects.credit]\n{effect}")
+        async with closing(load(tmp_path / "n1.toml").resources["api"].make("c", environment)) as resource:
+            await resource.open()
+            yield resource
+
+    return api
+
+
+@pytest.fixture
+def pki(tmp_path):
+    return Pki(tmp_path)
+
+
+def serving(pki, host="127.0.0.1", clients=ssl.CERT_NONE):
+    context = pki.issue("api", host=host).context(server=True)
+    context.verify_mode = clients
+    return context
+
+
+async def call(resource, payload=None):
+    [outcome] = await resource.execute(token(1), "n1", [attempt_of(payload)])
+    return outcome
+
+
+async def not_sent(resource, says, remedy):
+    with pytest.raises(ResourceUnavailable, match=says) as caught:
+        await call(resource)
+    assert caught.value.outcome is Outcome.RETRY
+    assert remedy in caught.value.next_step
+    assert "hunter" not in str(caught.value.as_dict())
+
+
+@pytest.mark.parametrize(
+    ("address", "effect", "target"),
+    [
+        ("/hooks/a", "", "/hooks/a"),
+        ("/hooks/a/", 'path = ""', "/hooks/a/"),
+        ("/hooks/a", 'path = "/"', "/hooks/a/"),
+        ("/run?sp=%2Frun&sig=a+b", "", "/run?sp=%2Frun&sig=a+b"),
+        ("/v1/?key=k", 'path = "/a?n={n}"', "/v1/a?key=k&n=1"),
+        ("/hook", 'path = "?n={n}"', "/hook?n=1"),
+    ],
+)
+async def test_an_address_is_used_as_given(api, scripted, address, effect, target):
+    for setting in (f'url = "{scripted.url}{address}"', 'url_env = "HOOK"'):
+        async with api(setting, effect, HOOK=f"{scripted.url}{address}\n") as resource:
+            await call(resource, {"n": 1})
+    assert [each.path for each in scripted.requests] == [target] * 2
+
+
+async def test_a_secret_address_or_header_is_in_no_error(api, scripted):
+    scripted.answer = lambda got: (400, {}, f"{got.path} hunter/2abc {got.headers['X-Key']}".encode())
+    settings = 'url_env = "HOOK"\nheaders_env.X-Key = "KEY"'
+    async with api(settings, HOOK=f"{scripted.url}/hunter1?sig=hunter%2F2abc", KEY="hunter3") as resource:
+        assert (await call(resource)).error == "HTTP 400: /***?*** *** ***"
+    with pytest.raises(ConfigurationError, match="the url in HOOK: must begin with https") as caught:
+        await api(settings, HOOK="hunter.test/hunter", KEY="a").__aenter__()
+    assert "hunter" not in str(caught.value.as_dict())
+
+
+@pytest.mark.parametrize(
+    ("status", "remedy"),
+    [(401, "authorization_env"), (407, "forward_proxy"), (404, "path"), (302, "url"), (429, "rate"), (503, "provider")],
+)
+async def test_the_remedy_follows_the_status_and_not_the_body(api, scripted, status, remedy):
+    scripted.answer = lambda _: (status, {}, b"HTTP 401: the forward proxy cannot be reached")
+    async with api(f'url = "{scripted.url}"') as resource:
+        assert remedy in resource.remedy((await call(resource)).error)
+
+
+async def test_headers_of_resource_and_effect_go_with_the_request_and_its_query(api, scripted):
+    settings = f'url = "{scripted.url}"\nheaders = {{Version = "1", User-Agent = "shop", account = "none"}}'
+    async with api(settings, 'query = "/{operation_id}"\nheaders.Account = "acct {name}"') as resource:
+        await call(resource, {"name": "é€"})
+        await resource.query(attempt_of({"name": "é€"}))
+        for payload in ({"name": "a\r\nVersion: 2"}, {}):
+            assert (await call(resource, payload)).status.name == "FAILED"
+    sent = [[each.headers.get_all(name) for name in ("Version", "User-Agent", "Account")] for each in scripted.requests]
+    assert sent == [[["1"], ["shop"], ["acct é€".encode().decode("latin-1")]]] * 2
+
+
+async def test_a_private_authority_is_trusted_only_if_set_and_the_host_is_checked(api, pki):
+    async with raw_server(tls=serving(pki)) as server, raw_server(tls=serving(pki, "other.test")) as other:
+        async with api(f'url = "{server.url}"') as resource:
+            await not_sent(resource, "certificate is not accepted", "ca_file")
+        async with api(f'url = "{other.url}"\nca_file = "ca.crt"') as resource:
+            await not_sent(resource, "mismatch", "ca_file")
+        async with api(f'url = "{server.url}"\nca_file = "ca.crt"') as resource:
+            assert (await call(resource)).status.name == "SUCCEEDED"
+    assert (len(server.requests), other.requests) == (1, [])
+
+
+async def test_a_client_certificate_is_presented_and_can_be_replaced(api, pki, tmp_path, monkeypatch):
+    monkeypatch.setattr(http_pool, "LOOKUP_KEPT_S", 0)
+    pki.issue("old", "submit")
+    names = []
+
+    async def answer():
+        subject = server.writers[-1].get_extra_info("peercert")["subject"]
+        names.append(dict(part[0] for part in subject)["commonName"])
+        return b"HTTP/1.0 204 No Content\r\n\r\n"
+
+    async with raw_server(answer, tls=serving(pki, clients=ssl.CERT_REQUIRED)) as server:
+        settings = f'url = "{server.url}"\nca_file = "ca.crt"\ncert_file = "old.crt"\nkey_file = "old.key"'
+        async with api(settings) as resource:
+            await call(resource)
+            for new, old in zip(pki.issue("new", "submit")[1:], ("old.crt", "old.key"), strict=True):
+                shutil.copy(new, tmp_path / old)
+            await call(resource)
+    assert names == ["old", "new"]
+
+
+async def test_a_rejected_client_certificate_means_not_sent(api, pki):
+    def reject():
+        # The socket stays open until the client has left, because a reset could overtake the alert.
+        with listener.accept()[0] as accepted:
+            with pytest.raises(ssl.SSLError):
+                context.wrap_socket(accepted.dup(), server_side=True)
+            with suppress(OSError):
+                while accepted.recv(1 << 16):
+                    pass
+
+    context = serving(pki, clients=ssl.CERT_REQUIRED)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        async with api(f'url = "https://127.0.0.1:{listener.getsockname()[1]}"\nca_file = "ca.crt"') as resource:
+            await asyncio.gather(
+                asyncio.to_thread(reject), not_sent(resource, "rejects the client certificate", "cert_file")
+            )
+
+
+@pytest.mark.parametrize(
+    ("settings", "says"),
+    [
+        ('url = "http://127.0.0.1"\nca_file = "ca.crt"', "does not use TLS"),
+        ('url = "https://127.0.0.1"\nca_file = "none.crt"', "ca_file .*none.crt cannot be read"),
+        ('url = "https://127.0.0.1"\nca_file = "n1.toml"', "is not a PEM certificate"),
+        ('url = "https://127.0.0.1"\ncert_file = "ca.crt"', "the matching key"),
+        ('url = "https://127.0.0.1"\nkey_file = "ca.key"', "without cert_file"),
+    ],
+)
+async def test_unusable_tls_settings_are_named_by_the_node_and_by_check_config(api, pki, tmp_path, settings, says):
+    with pytest.raises(ConfigurationError, match=says) as caught:
+        await api(settings).__aenter__()
+    assert [each.text for each in load(tmp_path / "n1.toml").resources["api"].check({})] == [caught.value.message]
+
+
+@pytest.mark.parametrize("proxy_tls", [False, True])
+async def test_https_goes_through_a_tunnel_that_sees_no_secret(api, pki, proxy_tls):
+    async with (
+        raw_server(tls=serving(pki, "api.test")) as server,
+        forward_proxy(server.port, login=LOGIN, tls=serving(pki) if proxy_tls else None) as proxy,
+    ):
+        settings = 'url = "https://api.test/v1"\nca_file = "ca.crt"\nforward_proxy_env = "P"\nauthorization_env = "A"'
+        async with api(settings, P=proxy.url.replace("//", "//me:hunter%2F2@"), A="Bearer a") as resource:
+            assert [(await call(resource)).status.name for _ in range(2)] == ["SUCCEEDED"] * 2
+        async with api(settings, P=proxy.url.replace("//", "//me:hunter3@"), A="Bearer a") as resource:
+            await not_sent(resource, "refuses the tunnel with HTTP 407", "forward_proxy")
+    tunnel = b"CONNECT api.test:443 HTTP/1.1\r\nHost: api.test:443\r\nProxy-Authorization: %b\r\n\r\n" % LOGIN
+    assert (proxy.requests[0], len(proxy.requests), len(server.requests)) == (tunnel, 2, 2)
+    assert server.requests[0].startswith(b"POST /v1 HTTP/1.1\r\nHost: api.test\r\nAuthorization: Bearer a\r\n")
+    assert LOGIN not in server.requests[0]
+
+
+async def test_a_forward_proxy_is_used_only_if_it_is_set(api, monkeypatch):
+    async with raw_server() as server, forward_proxy(server.port, login=LOGIN) as proxy:
+        address = proxy.url.replace("//", "//me:hunter%2F2@")
+        for name in ("http_proxy", "HTTP_PROXY", "ALL_PROXY"):
+            monkeypatch.setenv(name, address)
+        for setting in ("", 'forward_proxy_env = "P"'):
+            async with api(f'url = "{server.url}/a"\n{setting}', P=address) as resource:
+                assert (await call(resource)).status.name == "SUCCEEDED"
+    assert [each.split()[1].decode() for each in proxy.requests] == [f"{server.url}/a"]

@@ -1,0 +1,113 @@
+"""Nodes with an HTTP port, in this process or as processes."""
+
+import asyncio
+import json
+import secrets
+import ssl
+from contextlib import asynccontextmanager
+
+import httpx
+
+from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
+from fencepost.raft.principal import make_token, token_hash
+from fencepost.runtime.config_file import load
+from fencepost.runtime.node import ComposedNode
+
+from ...waiting import eventually_async
+
+LEDGER = """
+[resources.ledger]
+kind = "sqlite"
+path = "ledger.db"
+schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0))"
+effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
+"""
+CALM = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
+"""A stall of one election timeout deposes a leader, so the timeout is long and tests start the election."""
+CREDIT = {"resource": "ledger", "effect": "credit", "payload": {"cents": 1}}
+WAITS = {**CREDIT, "not_before": "2099-01-01T00:00:00Z"}
+JSON = {"Content-Type": "application/json"}
+
+
+class HttpCluster(LocalCluster):
+    def __init__(self, folder, *, node_keys="", host="127.0.0.1", definitions=LEDGER, **settings):
+        super().__init__(folder, definitions=definitions, **settings)
+        self.addresses = free_peer_addresses(self.nodes, reserved=self._reserved)
+        for node, address in self.addresses.items():
+            file, listen = folder / f"{node}.toml", address.replace("127.0.0.1", host)
+            file.write_text(file.read_text().replace("[node]\n", f'[node]\nhttp = "{listen}"\n{node_keys}\n'))
+
+    def url(self, node):
+        return f"{'https' if self.credentials else 'http'}://{self.addresses[node]}"
+
+    def http(self, node, certificate=None, token=""):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if self.credentials:
+            context.load_verify_locations(self.credentials.ca)
+        if certificate:
+            context.load_cert_chain(certificate.cert, certificate.key)
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        return httpx.AsyncClient(base_url=self.url(node), verify=context, headers=headers, trust_env=False, timeout=60)
+
+    async def token(self, name, *roles):
+        token = make_token(name, secrets.token_bytes(32))
+        async with self.client() as client:
+            await client.call("token.create", {"name": name, "sha256": token_hash(token), "roles": roles}, leader=True)
+        return token
+
+    async def roles(self):
+        """The leader and a follower, once all nodes have caught up."""
+        status = await self.ready()
+        await self.caught_up(status["commit_index"], *self.nodes)
+        return status["node_id"], next(each for each in self.nodes if each != status["node_id"])
+
+
+@asynccontextmanager
+async def single_node(folder, **settings):
+    """An HTTP client of a node in this process, with the attributes ``node`` and ``cluster``."""
+    async with HttpCluster(folder, nodes=["n1"], definitions=CALM, **settings) as cluster, cluster.http("n1") as http:
+        http.cluster, http.node = cluster, ComposedNode(load(folder / "n1.toml"))
+        http.node.raft.election_deadline = 0
+        try:
+            await http.node.start()
+            await ready(http)
+            yield http
+        finally:
+            await http.node.close()
+
+
+async def ready(http):
+    async def look():
+        return (await http.get("readyz")).is_success
+
+    await eventually_async(look, within_s=30, what="readiness")
+
+
+def submit(http, key, command=CREDIT, **query):
+    return http.post("v1/commands", headers={"Idempotency-Key": key}, json=command, params=query)
+
+
+async def batch(http, lines, headers=None, **query):
+    body = "\r\n".join(each if isinstance(each, str) else json.dumps(each) for each in lines)
+    headers = {"Content-Type": "application/x-ndjson", **(headers or {})}
+    response = await http.post("v1/batch", headers=headers, content=body, params=query)
+    return [json.loads(line) for line in response.text.splitlines()]
+
+
+async def events_until(http, wanted, last=""):
+    """The (id, event) pairs of a stream, up to the first that is ``wanted``."""
+    found = []
+    async with asyncio.timeout(30), http.stream("GET", "v1/events", headers={"Last-Event-ID": last}) as response:
+        async for line in response.aiter_lines():
+            if line.startswith("id: "):
+                last = line[4:]
+            elif line.startswith("data: "):
+                found.append((last, json.loads(line[6:])))
+                if wanted(found[-1][1]):
+                    return found
+    raise AssertionError(f"the stream ended after {found}")
+
+
+def problem(response):
+    assert response.headers["content-type"] == "application/problem+json", response.text
+    return response.status_code, response.json()["code"]

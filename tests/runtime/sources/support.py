@@ -1,0 +1,106 @@
+"""An application's database, and a node that relays from it."""
+
+import sqlite3
+from contextlib import ExitStack, asynccontextmanager, closing
+from typing import Any
+
+import psycopg
+import pytest
+
+from fencepost import Node, Outbox
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.runtime.cluster_files import client_address, write_cluster
+from fencepost.runtime.sources.settings import PostgresSource, SqliteSource
+from fencepost.transport.client.api import Client
+
+from ...waiting import eventually_async
+
+
+class Shop:
+    """In PostgreSQL if there is a ``url``. Its effect ``cards charge`` appends the payload to ``charged``."""
+
+    def __init__(self, folder, url=""):
+        self.folder, self.url, self.path = folder, url, folder / "shop.db"
+        self.charged = []
+        self.stack = ExitStack()
+        self.connection = self.connect()
+        self.execute = self.connection.execute
+
+    def connect(self):
+        if self.url:
+            return self.stack.enter_context(closing(psycopg.connect(self.url, autocommit=True)))
+        return self.stack.enter_context(
+            closing(sqlite3.connect(self.path, isolation_level=None, timeout=60, check_same_thread=False))
+        )
+
+    @property
+    def keys(self):
+        return f'kind = "postgres"\nurl = "{self.url}"\n' if self.url else f'kind = "sqlite"\npath = "{self.path}"\n'
+
+    @asynccontextmanager
+    async def table(self, **options):
+        kind, place = (PostgresSource, {"url": self.url}) if self.url else (SqliteSource, {"path": self.path})
+        table = kind(name="shop", **place, **options).connector({})()
+        try:
+            yield table
+        finally:
+            await table.close()
+
+    def insert(self, payload, on=None, **columns):
+        row = {"resource": "cards", "effect": "charge", "lane": "a", "payload": str(payload), **columns}
+        marks = ", ".join("%s" if self.url else "?" for _ in row)
+        (on or self).execute(f"INSERT INTO fencepost_outbox({', '.join(row)}) VALUES ({marks})", list(row.values()))
+
+    def fill(self, count, lane="a", resource="cards"):
+        self.execute(
+            f"""WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})
+            INSERT INTO fencepost_outbox(resource, effect, lane, payload)
+            SELECT '{resource}', 'charge', '{lane}', i FROM n"""
+        )
+
+    def errors(self):
+        """The error code of every row, or None."""
+        rows = self.execute("SELECT error FROM fencepost_outbox ORDER BY id").fetchall()
+        return [error and error.partition(":")[0] for (error,) in rows]
+
+    @asynccontextmanager
+    async def node(self, more="", keys=""):
+        """An embedded node. ``client`` is connected to it."""
+        outbox = Outbox()
+        outbox.handlers("cards", guarantee="keyed")
+
+        @outbox.effect("charge", resource="cards", payload=Any)
+        async def charge(context, payload) -> None:
+            self.charged.append(payload)
+
+        peers = free_peer_addresses(["n1"], reserved=self.stack)
+        # A stall of one election timeout deposes a leader, so the timeout is long and the node is told to campaign.
+        definitions = '\n[raft]\nheartbeat = "10ms"\nelection_timeout = "30s"\n'
+        definitions += f'[sources.shop]\npoll = "10ms"\n{keys or self.keys}{more}'
+        for old in self.folder.glob("*.toml"):
+            old.unlink()
+        write_cluster(self.folder, peers, cluster_id="c", definitions=definitions)
+        self.endpoint = client_address(peers["n1"])
+        async with Node(self.folder / "n1.toml", outbox=outbox) as node, Client([self.endpoint]) as self.client:
+            node._begun.composed.loop.campaign()
+            yield node
+
+    async def status(self, **expected):
+        """Wait until the source's status has these values."""
+
+        async def look():
+            status = (await self.client.call("status", {}))["sources"]["shop"]
+            return status if expected.items() <= status.items() else None
+
+        return await eventually_async(look, within_s=30, what=f"a source with {expected}")
+
+
+async def until(condition, within_s=30):
+    async def look():
+        return condition()
+
+    await eventually_async(look, within_s=within_s, what="the condition")
+
+
+only_postgres = pytest.mark.parametrize("shop", [pytest.param("postgres", marks=pytest.mark.endure)], indirect=True)
+only_sqlite = pytest.mark.parametrize("shop", ["sqlite"], indirect=True)

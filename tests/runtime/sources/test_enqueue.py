@@ -1,0 +1,169 @@
+"""enqueue, and the columns that it fills."""
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from opentelemetry.sdk.trace import TracerProvider
+
+from fencepost import CommandInvalid, ConfigurationError, enqueue, enqueue_async
+from fencepost.runtime.sources.rows import command_of
+from fencepost.runtime.sources.table import ADDED_COLUMNS, Row
+from fencepost.testing import enqueued, enqueued_async
+
+from ...cli.running import run
+from ..guards import drivers
+from .support import only_postgres, only_sqlite, until
+
+DUE = datetime(2031, 1, 31, 12, 0, 0, 250_000, UTC)
+DUE_NS = 1_927_627_200_250_000_000
+TEXT = "l'été %s ? :x $1 \\"
+EVERYTHING = {"id": "a", "lane": TEXT, "not_before": DUE, "deadline": DUE + timedelta(1), "metadata": {"user": TEXT}}
+
+
+@dataclass
+class Charge:
+    note: str
+
+
+def check_everything(commands):
+    [command] = commands
+    payload = '{"note":"l\'été %s ? :x $1 \\\\"}'.encode()
+    assert command == ("a", "cards", "charge", TEXT, payload, DUE_NS, DUE_NS + 86_400 * 10**9)
+    assert command.metadata == {"user": TEXT}
+
+
+def as_before_0_3(shop):
+    for name in ADDED_COLUMNS:
+        shop.execute(f"ALTER TABLE fencepost_outbox DROP COLUMN {name}")
+
+
+@pytest.mark.parametrize(
+    "driver",
+    [None, *(pytest.param(each, marks=pytest.mark.endure) for each in (drivers.with_sqlalchemy, drivers.with_django))],
+)
+async def test_a_command_commits_with_its_transaction(shop, driver):
+    driver = driver or (drivers.with_psycopg if shop.url else drivers.with_sqlite3)
+    place = shop.url or str(shop.path)
+
+    def application():
+        with pytest.raises(ConfigurationError, match="autocommit"), driver(place, autocommit=True) as (connection, _):
+            enqueue(connection, "cards", "charge")
+        with suppress(KeyError), driver(place) as (connection, _):
+            operation_id = enqueue(connection, "cards", "charge")
+            assert enqueued(connection) == [(operation_id, "cards", "charge", "", b"{}", 0, 0)]
+            raise KeyError
+        with driver(place) as (connection, _):
+            assert enqueue(connection, "cards", "charge", Charge(TEXT), **EVERYTHING) == "a"
+
+    await asyncio.to_thread(application)
+    check_everything(enqueued(shop.connection))
+
+
+@only_postgres
+@pytest.mark.parametrize("driver", [drivers.with_asyncpg, drivers.with_async_psycopg, drivers.with_async_sqlalchemy])
+async def test_the_async_form(shop, driver):
+    with pytest.raises(ConfigurationError, match="autocommit"):
+        async with driver(shop.url, autocommit=True) as connection:
+            await enqueue_async(connection, "cards", "charge")
+    async with driver(shop.url) as connection:
+        with pytest.raises(TypeError, match="_async"):
+            enqueue(connection, "cards", "charge")
+        await enqueue_async(connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
+        check_everything(await enqueued_async(connection))
+        assert enqueued(shop.connection) == []
+    check_everything(enqueued(shop.connection))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "why"),
+    [
+        ({"payload": b"not json"}, "invalid payload"),
+        ({"lane": 7}, "lane is int"),
+        ({"id": ""}, "empty"),
+        ({"not_before": DUE.replace(tzinfo=None)}, "time zone"),
+        ({"not_before": DUE, "deadline": DUE}, "never be executed"),
+        ({"metadata": {"user": 7}}, "'user' is int"),
+    ],
+)
+def test_an_invalid_command_is_refused_before_the_connection_is_used(arguments, why):
+    with pytest.raises(CommandInvalid, match=why):
+        enqueue(None, "cards", "charge", **arguments)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["2031-01-31 12:00:00.25", "2031-01-31t12:00:00.250z", " 2031-01-31T13:00:00.25+01:00 ", "1927627200.250000"],
+)
+def test_forms_of_a_time(text):
+    assert command_of(Row(1, 1, "a", "r", "e", "", "{}", text)).not_before_ns == DUE_NS
+
+
+@pytest.mark.parametrize(
+    ("columns", "why"),
+    [
+        ({"not_before": "31.01.2031"}, "not_before '31.01.2031' is not a time"),
+        ({"deadline": "Infinity"}, "deadline 'Infinity' is not a time"),
+        ({"deadline": "9999-01-01"}, "too far"),
+        ({"metadata": "[]"}, "not a JSON object"),
+        ({"metadata": "user=7"}, "invalid metadata"),
+        ({"metadata": '{"user": 7}'}, "'user' is int"),
+    ],
+)
+def test_an_invalid_column_is_named(columns, why):
+    with pytest.raises(CommandInvalid, match=why):
+        command_of(Row(1, 1, "a", "r", "e", "", "{}", **columns))
+
+
+async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
+    as_before_0_3(shop)
+    async with shop.node():
+        shop.execute("BEGIN")
+        with pytest.raises(ConfigurationError, match="not_before"):
+            enqueue(shop.connection, "cards", "charge", metadata={"user": "7"})
+        with TracerProvider().get_tracer("shop").start_as_current_span("checkout"):
+            enqueue(shop.connection, "cards", "charge", 1)
+        shop.execute("COMMIT")
+        await until(lambda: shop.charged == [1])
+
+        done = await asyncio.to_thread(run, "source", "init", "shop", "--config", str(shop.folder / "n1.toml"))
+        assert "Added the columns" in done.stdout
+        due = datetime.now(UTC) + timedelta(hours=1)
+        shop.execute("BEGIN")
+        enqueue(shop.connection, "cards", "charge", 2, **EVERYTHING | {"not_before": due, "deadline": None})
+        enqueue(shop.connection, "cards", "charge", 2, id="a", lane=TEXT, metadata={"user": "a retry"})
+        enqueue(shop.connection, "cards", "charge", 3, id="late", deadline=timedelta(hours=-1))
+        shop.insert(4, metadata='{"user": null}')
+        shop.execute("COMMIT")
+        await shop.status(backlog=0, refused=0, relayed=5)
+        await until(lambda: shop.charged == [1, 4])
+        waiting = await shop.client.call("command.get", {"id": "a"})
+        assert (waiting["state"], waiting["metadata"]) == ("committed", {"user": TEXT})
+        assert waiting["not_before_ns"] // 10**9 == int(due.timestamp())
+        assert 0 < (await shop.client.call("command.get", {"id": "late"}))["deadline_ns"] < time.time_ns()
+
+
+@only_sqlite
+async def test_the_printed_migration(shop, tmp_path):
+    as_before_0_3(shop)
+    async with shop.node():
+        printed = await asyncio.to_thread(
+            run, "source", "init", "shop", "--config", str(tmp_path / "n1.toml"), "--sql", "--upgrade"
+        )
+    shop.connection.executescript(printed.stdout + "BEGIN")
+    enqueue(shop.connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
+    check_everything(enqueued(shop.connection))
+
+
+async def test_a_column_of_the_application_is_not_taken_over(shop):
+    as_before_0_3(shop)
+    shop.execute("ALTER TABLE fencepost_outbox ADD COLUMN metadata text DEFAULT 'its own'")
+    async with shop.table() as table:
+        with pytest.raises(ConfigurationError, match="its own column metadata"):
+            await table.create()
+    shop.insert(1)
+    async with shop.node():
+        await until(lambda: shop.charged == [1])

@@ -1,0 +1,59 @@
+"""A worker on the test's own loop, and a leader's resource that calls it over a real connection."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from typing import Any
+
+from starlette.types import ASGIApp
+
+from fencepost import Outbox, Worker
+from fencepost.raft.ports import AttemptOutcome, Guarantee
+from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
+from fencepost.transport.http.port import HttpPort
+
+from ...resources.subjects import attempt_of, token
+from .processes import SECRET
+
+
+@asynccontextmanager
+async def served(app: ASGIApp) -> AsyncIterator[str]:
+    port = HttpPort("127.0.0.1:0", app, body_bytes_max=32 << 20)
+    await port.start()
+    try:
+        yield f"http://{port.address}"
+    finally:
+        await port.close()
+
+
+@asynccontextmanager
+async def leader(url: str, guarantee: str = "keyed", **options: Any) -> AsyncIterator[ServiceResource]:
+    """The resource ``shop``, open but not claimed."""
+    effects = options.pop("effects", {"credit": ServiceEffect(), "refund": ServiceEffect()})
+    options = {"cluster_id": "cluster", "secrets": [SECRET], "allow_duplicates": True, **options}
+    resource = ServiceResource("shop", url, effects, guarantee=Guarantee(guarantee), **options)
+    await resource.open()
+    try:
+        yield resource
+    finally:
+        await resource.close()
+
+
+@asynccontextmanager
+async def service(outbox: Outbox, guarantee: str = "keyed", **options: Any) -> AsyncIterator[ServiceResource]:
+    with closing(Worker(outbox, secret=SECRET)) as worker:
+        async with served(worker.asgi()) as url, leader(url, guarantee, **options) as resource:
+            yield resource
+
+
+def outbox_of(handler: Any, guarantee: str = "keyed", **options: Any) -> Outbox:
+    outbox = Outbox()
+    outbox.handlers("shop", guarantee=guarantee, allow_duplicates=True)
+    outbox.effect("credit", resource="shop", payload=Any, **options)(handler)
+    return outbox
+
+
+async def execute(resource: Any, payload: Any = None, operation_id: str = "a", **fields: Any) -> AttemptOutcome:
+    (outcome,) = await resource.execute(token(1), "n1", [attempt_of(payload, operation_id, **fields)])
+    return outcome

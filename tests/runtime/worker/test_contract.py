@@ -1,0 +1,105 @@
+"""`effect_contract` through the kind `service`. Each node has its own worker, which freezes and crashes with it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from fencepost import DuplicateGeneration, Worker, WrongCluster
+from fencepost.jepsen.cluster.servers import free_port
+from fencepost.raft.ports import Guarantee
+from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
+from fencepost.testing import effect_contract
+from fencepost.transport.http.port import HttpPort
+
+from ...jepsen.contracts import handlers
+from .processes import SECRET
+from .serving import outbox_of
+
+pytestmark = pytest.mark.endure
+
+
+class ResourceWithWorker(ServiceResource):
+    def __init__(self, worker: Worker, guarantee: str, cluster_id: str) -> None:
+        address = f"127.0.0.1:{free_port()}"
+        self._worker, self._port = worker, HttpPort(address, worker.asgi(), body_bytes_max=1 << 20)
+        options: dict[str, Any] = {"cluster_id": cluster_id, "secrets": [SECRET], "allow_duplicates": True}
+        effects = {"credit": ServiceEffect()}
+        super().__init__("shop", f"http://{address}", effects, guarantee=Guarantee(guarantee), **options)
+
+    async def open(self) -> None:
+        await self._port.start()
+        await super().open()
+
+    async def close(self) -> None:
+        with closing(self._worker):
+            await super().close()
+            await self._port.close()
+
+
+class Served(handlers.LedgerWorld):
+    effect = "credit"
+
+    def __init__(self, handler: Any, guarantee: str) -> None:
+        super().__init__(handler)
+        self.guarantee = guarantee
+        self.owner = ("", "")
+
+    def check_owner(self, context: Any) -> None:
+        """What a target with a claim hook compares besides the token."""
+        cluster, holder = self.owner
+        if cluster not in ("", context.cluster_id):
+            raise WrongCluster(f"it belongs to {cluster}")
+        if tuple(context.token) == self.ledger.fence and context.holder != holder:
+            raise DuplicateGeneration(f"{holder} has the same token")
+        if tuple(context.token) >= self.ledger.fence:
+            self.owner = context.cluster_id, context.holder
+
+    async def claim(self, context: Any) -> None:
+        with self.ledger.lock:
+            self.check_owner(context)
+            self.ledger.pass_fence(context)
+
+    def credit(self, context: Any, payload: Any) -> Any:
+        if self.handler is not handlers.fenced:
+            return self.handler(self.ledger, context, payload)
+        with self.ledger.lock:
+            self.check_owner(context)
+            return self.handler(self.ledger, context, payload)
+
+    def find(self, context: Any, _: Any) -> Any:
+        with self.ledger.lock:
+            return context.operation_id in self.ledger.effects and self.ledger.effects.index(context.operation_id) + 1
+
+    def node(self, cluster_id: str = "cluster") -> ResourceWithWorker:
+        outbox = outbox_of(self.credit, self.guarantee, query=self.find)
+        if self.guarantee == "fenced":
+            outbox.claim(resource="shop")(self.claim)
+        return ResourceWithWorker(Worker(outbox, secret=SECRET), self.guarantee, cluster_id)
+
+    def foreign(self) -> ResourceWithWorker:
+        return self.node("another")
+
+
+@pytest.mark.parametrize("guarantee", ["fenced", "keyed", "naked"])
+def test_correct_handlers_pass(guarantee: str) -> None:
+    handler = getattr(handlers, guarantee)
+    report = effect_contract(lambda: Served(handler, guarantee), guarantee, queryable=True, steps_max=3)
+    report.check()
+    # No handler can tell that its target was restored from a backup.
+    assert {each.cell for each in report.cells if each.verdict == "not shown"} <= {"old-copy"}
+
+
+@pytest.mark.parametrize(
+    ("handler", "guarantee", "cell"),
+    [
+        (handlers.check_then_act, "fenced", "frozen"),
+        (handlers.keyed, "fenced", "stale-asks"),
+        (handlers.naked, "keyed", "two-leaders"),
+    ],
+)
+def test_faulty_handlers_are_found(handler: Any, guarantee: str, cell: str) -> None:
+    report = effect_contract(lambda: Served(handler, guarantee), guarantee, only=[cell], steps_max=0)
+    assert [each.cell for each in report.violated] == [cell]
