@@ -8,7 +8,7 @@ from ....end_to_end.support import credit
 from .diagram import frozen_leader
 from .site import chromium, running_site, shows, visit
 
-FOLDER = Path(__file__).parents[2] / "docs" / "pictures"
+FOLDER = Path("docs/pictures")
 
 
 async def stage_incident(site, page):
