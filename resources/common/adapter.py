@@ -47,7 +47,7 @@ class LocalFenceAdapter(Adapter):
     Each call carries one attempt, so a slow attempt delays only its lane.
     """
 
-    refusal_tells = False  # The target may refuse an attempt without looking for earlier ones.
+    refusal_tells = False  # the target may refuse an attempt without looking for earlier ones
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str, concurrency: int) -> None:
         super().__init__(name, effects, cluster_id)

@@ -52,17 +52,15 @@ def ledger_of(
 
 
 def _with_token(row: Any, column: int) -> list[Any]:
-    """The row with an incarnation and the term after it joined into a token."""
+    """Replace the incarnation at ``column``, and the term that follows it, with one token."""
     return [*row[:column], FencingToken(row[column], row[column + 1]), *row[column + 2 :]]
 
 
 def check_ledger(ledger: Ledger) -> list[str]:
-    """One sentence for each violation of a fenced resource's guarantees:
+    """Return one sentence for each violation of a fenced resource's guarantees (docs/guarantees.md).
 
-    - Once a token was accepted, no lower one is (docs/guarantees.md).
-    - No two holders share a token.
-    - An operation id is accepted once (docs/guarantees.md).
-    - The operations of a lane are accepted in log order.
+    Once a token was accepted, no lower one is. No two holders share a token. An operation id is accepted only once. The
+    commands of a lane are accepted in log order.
     """
     return [
         *_single_acceptance(ledger.operations),
@@ -100,7 +98,7 @@ def _rising_claims(ledger: Ledger) -> Iterator[str]:
 
 
 def _rising_tokens(ledger: Ledger) -> Iterator[str]:
-    """Claims count from the moment they were made, not from the first write after them."""
+    """Check each write against the latest claim. A claim bars lower tokens even before its own first write."""
     claims = sorted(ledger.claims, key=lambda claim: (claim.accepted_before, claim.sequence))
     position = 0
     highest: dict[str, FencingToken] = {}
@@ -142,7 +140,7 @@ def _lane_order(operations: list[AcceptedOperation]) -> Iterator[str]:
         if not operation.lane:
             continue
         before = last.get((operation.resource, operation.lane))
-        # An index is comparable only within one incarnation: a restored cluster counts anew.
+        # An index is comparable only within one incarnation, because a restored cluster reuses indexes.
         place = (operation.token.incarnation, operation.log_index)
         if before is not None and place <= (before.token.incarnation, before.log_index):
             yield (

@@ -1,7 +1,8 @@
 """A ledger small enough to rewrite with every batch, for stores that replace a whole document.
 
-It keeps the fence, the latest operations with their results, and each lane's position. An operation at or below
-the ``floor`` is reported as in doubt, never treated as new.
+It keeps the fence, the latest commands with their results, and each lane's position. The ``floor`` is the highest log
+position whose record was dropped. A command at or below it may already have been applied, so it is put in doubt and
+never treated as new.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ Apply = Callable[[Attempt], AttemptOutcome]
 
 
 class Record(NamedTuple):
-    """An applied operation. Numbers that may exceed 2^53 are strings, for readers that have only doubles."""
+    """An applied command. Numbers that may exceed 2^53 are strings, because many JSON readers would round them."""
 
     accepted: int
     operation_id: str
@@ -77,7 +78,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BoundedLedger:
-    """Holds the latest ``kept`` operations, which must cover one batch."""
+    """Holds the latest ``kept`` commands. ``kept`` must be at least the size of a batch."""
 
     def __init__(self, resource: str, kept: int, stored: Any = None) -> None:
         """``stored`` comes from :meth:`to_builtins`. Raises :class:`msgspec.ValidationError`."""
@@ -161,7 +162,7 @@ class BoundedLedger:
         return {each.operation_id: Known(each.digest, each.result) for each in records if each}
 
     def find(self, attempt: Attempt, claimed: FencingToken) -> Answered:
-        """Whether the operation was applied. The fence must still be at ``claimed``."""
+        """Whether the command was applied. The fence must still be at ``claimed``."""
         return answer(attempt, self._known_of([attempt]).get(attempt.operation_id), claimed, self._floor)
 
     def _record(self, token: FencingToken, holder: str, attempt: Attempt, result: bytes, now_ns: int) -> None:
@@ -196,7 +197,7 @@ class BoundedLedger:
     # -- reading -------------------------------------------------------------------------------------
 
     def read(self) -> Ledger:
-        """For :func:`.audit.check_ledger`."""
+        """The ledger in the form that :func:`.audit.check_ledger` takes."""
         stored = self._stored
         fence = self.fence
         return Ledger(

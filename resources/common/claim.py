@@ -14,8 +14,8 @@ _log = get_logger(__name__)
 class Claim:
     """What this process has committed to a ledger. A ledger that holds less was restored from an older copy.
 
-    The token reveals a copy from an earlier term. The sequence number of the newest operation, which is never pruned,
-    reveals one from the same term.
+    A lower token reveals a copy from an earlier term. A copy from the same term is revealed by a lower sequence number
+    of the newest record, which is never pruned.
     """
 
     def __init__(self, resource: str, cluster: str) -> None:
@@ -33,7 +33,7 @@ class Claim:
         self.pruned, self._restored = 0, None
 
     def check(self, stored: StoredFence | None, newest: int, *, claiming: bool = False) -> None:
-        """Log a restore, and raise :class:`ResourceUnavailable` for it until the ledger is claimed again."""
+        """Detect that the ledger was restored. If so, raise :class:`ResourceUnavailable` until it is claimed again."""
         if stored is not None and stored.cluster != self._cluster:
             return
         try:

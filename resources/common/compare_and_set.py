@@ -1,7 +1,7 @@
 """Compare-and-set on one document, for stores without transactions.
 
-A conflict does not prove that the leader is stale. The document is read again to find a higher token
-(STALE_LEADER), this same batch (a duplicate), or something else (retry).
+A conflict does not prove that the leader is stale, so the document is read again. It may then show a higher token (this
+leader is deposed), this same batch (an earlier write succeeded), or some other change (try again).
 """
 
 from __future__ import annotations
@@ -51,10 +51,13 @@ class CompareAndSet:
         self._last: Versioned | None = None
 
     async def change(self, decide: Callable[[bytes | None], tuple[bytes | None, T]], what: str) -> T:
-        """``decide`` maps the current document to the new one (None to write nothing) and the result.
+        """Replace the document with what ``decide`` makes of it, and return the result of ``decide``.
 
-        It may be called repeatedly, so it must have no side effects, and must never produce the same document twice.
-        Raises its errors about the current document, or :class:`ResourceUnavailable`.
+        ``decide`` takes the current document and returns the new one (None to write nothing) and a result. It may be
+        called repeatedly, so it must have no side effects. It must never produce the same document twice, because a
+        write whose answer was lost is recognised by its content.
+
+        Raises what ``decide`` raises for the current document, or :class:`ResourceUnavailable`.
         """
         # Try the cached version first. Only a conditional write can confirm it; any other outcome needs a read.
         found, fresh = self._last, False
@@ -98,7 +101,7 @@ class CompareAndSet:
 
 
 async def _after(lost: str, request: Awaitable[T]) -> T:
-    """After a write whose answer was ``lost``, no failed request proves that nothing was written."""
+    """Await ``request``. If the answer to an earlier write was ``lost``, report a failure as an unknown outcome."""
     try:
         return await request
     except ResourceUnavailable as error:

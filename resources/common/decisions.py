@@ -1,4 +1,4 @@
-"""Deduplication and lane order for one batch, for every ledger that is decided in Python. No I/O."""
+"""Deduplication and lane order for one batch, shared by all ledgers except Redis, which uses Lua. No I/O."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ class Decisions:
         self._incarnation = incarnation
         self.known: dict[str, Known] = {}
         self.reached: dict[str, Place] = {}
-        """The latest applied operation of each lane."""
+        """The position of the latest applied command of each lane."""
         self.forgotten: dict[str, Place] = {}
-        """By lane, the place up to which the ledger has dropped its records."""
+        """For each lane, the position up to which the ledger has dropped its records."""
         self.floor: Place = (0, 0)
-        """The same for all operations."""
+        """The position up to which the ledger has dropped records of all lanes."""
         self.blocked: set[str] = set()
         self.outcomes = [BEHIND] * len(attempts)
         self.applied: list[tuple[Attempt, bytes]] = []
@@ -38,7 +38,7 @@ class Decisions:
         return len(self.applied) == len(self.attempts)
 
     def are_all_due(self) -> bool:
-        """Whether no attempt is a repeat or out of order, which is the common case. Ask before deciding any."""
+        """Whether no attempt is a repeat or out of order, which is the common case. Call it before deciding any."""
         if self.known or any(self.floor) or len({each.operation_id for each in self.attempts}) < len(self.attempts):
             return False
         reached = dict(self.reached)
@@ -65,7 +65,7 @@ class Decisions:
         self.moved |= {each.lane: each.index for each in attempts if each.lane}
 
     def is_due(self, position: int) -> bool:
-        """Whether the attempt must be executed. Otherwise it has its outcome."""
+        """Whether the attempt must be executed. If not, this method has set its outcome."""
         attempt = self.attempts[position]
         lane, place = attempt.lane, (self._incarnation, attempt.index)
         if attempt.operation_id in self.known:

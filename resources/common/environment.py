@@ -20,7 +20,8 @@ def inherited_environment() -> dict[str, str]:
         with open("/proc/self/environ", "rb") as file:
             given = [os.fsdecode(each[9:]) for each in file.read().split(b"\0") if each.startswith(b"LC_CTYPE=")]
     except OSError:
-        # The original environment is unavailable. Python enters UTF-8 mode on the same condition as it coerces.
+        # The original environment cannot be read. Python turns on UTF-8 mode whenever it sets LC_CTYPE itself, so that
+        # mode tells us who set the variable.
         given = [] if sys.flags.utf8_mode else [environment["LC_CTYPE"]]
     del environment["LC_CTYPE"]
     return environment | ({"LC_CTYPE": given[0]} if given else {})

@@ -18,7 +18,7 @@ def misconfigured(resource: str, why: str, next_step: str = "") -> Configuration
 
 
 def unusable(resource: str, effect: str, subject: str, why: object, *tried: str) -> ConfigurationError:
-    """An effect that can never work. ``subject`` is such as "SQL is" or "steps are"."""
+    """The error for an effect that can never work. ``subject`` is a phrase such as "SQL is" or "steps are"."""
     return ConfigurationError(
         f"resource {resource!r}, effect {effect!r}: the {subject} not usable: {why}",
         tried=tried,

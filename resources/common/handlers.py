@@ -29,8 +29,8 @@ HORIZON_NS = 23 * 3600 * SECOND
 class HandlerAdapter(LocalFenceAdapter):
     """Decides when a handler or its query is called. Subclasses make the calls.
 
-    ``horizon_ns`` (``keyed`` only) is how long an operation is retried before its key may have expired; 0 is no
-    limit.
+    For a ``keyed`` resource, ``horizon_ns`` is how long a command may be retried before the target may have forgotten
+    its key. 0 means no limit.
     """
 
     no_modes = (
@@ -73,7 +73,7 @@ class HandlerAdapter(LocalFenceAdapter):
         self._revoked = max(token, self._revoked or token)
 
     async def query(self, attempt: Attempt) -> Answered:
-        """Call the effect's query for an operation in doubt."""
+        """Call the effect's query for a command in doubt."""
         if self._fence is None:
             return UNTOLD
         lookup = await self._call_query(self._fence.token, self._fence.holder, attempt)

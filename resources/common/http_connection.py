@@ -1,4 +1,12 @@
-"""One HTTP/1.1 client connection, which carries one request at a time. httptools parses the responses."""
+"""One HTTP/1.1 client connection, which carries one request at a time. httptools parses the responses.
+
+Its main job is to say truthfully whether a failed request may have reached the server. It raises ``NotSent`` only if
+the server certainly has not read the request, and ``NoAnswer`` in every other case. A wrong ``NotSent`` would report a
+command as not applied although the API may have executed it.
+
+A connection is reused only if its last response was read to the end and nothing followed it. Otherwise leftover bytes
+would be taken for the response to the next request, and one command would get another's result.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +21,7 @@ import httptools
 from .http_request import NoAnswer, NotSent, Reply, ReplyHeaders
 
 HEAD_BYTES_MAX = 100 << 10
-"""The most that is read without any of it being part of the body."""
+"""The limit for a response's headers, and for any other run of bytes that are not part of the body."""
 
 _CONTROL_TO_SPACE = bytes(32 if byte < 32 or byte == 127 else byte for byte in range(256))
 _CERTIFICATE_ALERT = re.compile("ALERT_(CERTIFICATE_|BAD_CERTIFICATE|UNSUPPORTED_CERTIFICATE|UNKNOWN_CA)")
@@ -49,7 +57,7 @@ class Connection(asyncio.Protocol):
                 self.abort()
 
     def is_usable(self) -> bool:
-        """Asks the socket too, because a busy loop may not have noticed yet that the server has closed it."""
+        """Whether it can carry a request. Polls the socket, since a busy loop may not have noticed a close yet."""
         if not self.reusable or self.transport.is_closing():
             return False
         socket = self.transport.get_extra_info("socket")
@@ -60,7 +68,7 @@ class Connection(asyncio.Protocol):
         return not poll.poll(0)
 
     def abort(self) -> None:
-        """Also discards any part of a request that is still buffered."""
+        """Close the connection, and discard any part of a request that is still buffered."""
         self.reusable = False
         self.transport.abort()
 
@@ -71,7 +79,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._response is None:
-            self.abort()  # Otherwise it would be taken for the response to the next request.
+            self.abort()  # unexpected data would be taken for the next response
         else:
             self._response.feed(data)
 
@@ -87,7 +95,7 @@ class _Response:
     def __init__(self, reply: asyncio.Future[Reply], method: str, body_bytes_max: int) -> None:
         self.reply = reply
         self.reusable = False
-        """The response was read to its end, and nothing followed it."""
+        """True if the response was read to its end, and nothing followed it."""
         self._method = method
         self._body_bytes_max = body_bytes_max
         self._status = self._unparsed_bytes = 0
@@ -95,7 +103,8 @@ class _Response:
         self._lines: list[tuple[str, str]] = []
         self._body = bytearray()
         self._parser = httptools.HttpResponseParser(self)
-        # Sloppy servers must not leave a command in doubt. Leniency is dangerous only for raw bytes that are passed on.
+        # Parse leniently, so that a sloppy server does not leave a command in doubt. Leniency is dangerous only in a
+        # program that forwards the raw bytes, which this one never does.
         self._parser.set_dangerous_leniencies(
             lenient_headers=True,
             lenient_chunked_length=True,
@@ -127,7 +136,7 @@ class _Response:
             # and so has not read the request (RFC 8446, section 4.4.2.4).
             self.reply.set_exception(NotSent(f"the server rejects the client certificate: {error}"))
         elif self._status and error is None and "content-length" not in headers and "transfer-encoding" not in headers:
-            self._finish()  # Such a body ends with the connection.
+            self._finish()  # without a declared length, the body ends with the connection
         else:
             self.fail(f"the connection was lost: {error}" if error else "the connection was closed")
 
@@ -143,7 +152,7 @@ class _Response:
         self.reusable = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        if not self._status:  # Later ones are trailers.
+        if not self._status:  # headers after the body are trailers, and are ignored
             self._lines.append(
                 (name.decode("latin-1").lower(), value.translate(_CONTROL_TO_SPACE).strip().decode("latin-1"))
             )

@@ -15,10 +15,11 @@ from .http_request import NoAnswer, NotSent, Reply, Request, Server
 from .tls import ClientTls
 
 IDLE_S = 4.0
-"""How long an unused connection may be reused. Many servers close theirs after 5 s, and a request that crosses that
-close has an unknown outcome."""
+"""How long an idle connection may be reused. Many servers close theirs after 5 s, and a request that is sent just as
+the server closes has an unknown outcome.
+"""
 OPENING_MAX = 32
-"""Connections that are opened at once. Hundreds of TLS handshakes would share the processor until all had timed out."""
+"""The most connections that are opened at once. Hundreds of parallel TLS handshakes would all time out."""
 LOOKUP_KEPT_S = 1.0
 """Connections that are opened together share one DNS lookup and one reading of the certificate files."""
 NEXT_ADDRESS_S = 0.25
@@ -82,7 +83,7 @@ class Pool:
     async def _acquire(self) -> Connection:
         """Takes a slot and a connection. No part of the request is written here, so every failure is NotSent."""
         if not self._slots.locked() and (connection := self._take_idle()):
-            await self._slots.acquire()  # It does not wait.
+            await self._slots.acquire()  # a slot is free, so this returns at once
             return connection
         failure = self._failure
         await self._queue_for(self._slots)
@@ -92,7 +93,8 @@ class Pool:
                 if connection := self._take_idle():
                     return connection
                 if self._failure is not failure:
-                    # An attempt has failed while this request waited. Waiting for its own would take as long again.
+                    # Another request failed to connect while this one waited. Fail now instead of waiting for a second
+                    # connect timeout.
                     raise NotSent(str(self._failure))
                 return await self._open()
             finally:
@@ -125,7 +127,7 @@ class Pool:
         raise NotSent(route + why)
 
     def _take_idle(self) -> Connection | None:
-        """The most recently used connection, so that the surplus of a burst expires."""
+        """Take the most recently used connection, so that the extra ones opened for a burst expire."""
         oldest = time.monotonic() - IDLE_S
         while self._idle and self._idle[0].idle_since < oldest:
             self._idle.popleft().abort()

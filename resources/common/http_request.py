@@ -20,7 +20,7 @@ HEADER_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 _DEFAULT_HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "fencepost"}
 _URL = re.compile(r"https?://[^/?#]+([^?#]*)(\?[^#]*)?(?:#.*)?", re.IGNORECASE)
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
-# What is not percent-encoded, according to the WHATWG URL standard. Existing escapes are kept.
+# The characters that are not percent-encoded, according to the WHATWG URL standard. Existing escapes are kept.
 _PATH_SAFE = "!$%&'()*+,/:;=@[\\]^|"
 _QUERY_SAFE = _PATH_SAFE + "?`{}"
 

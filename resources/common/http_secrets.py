@@ -14,8 +14,11 @@ def origin(url: str) -> str:
 
 
 class Secrets:
-    """What an API may echo in an error page or a redirect: credentials, the path and query of the base URL, and words
-    in the effects' paths that look like tokens."""
+    """Hides the secrets that an API may echo in an error page or a redirect.
+
+    These are the credentials, the path and query of the base URL, and words in the effects' paths that look like
+    tokens.
+    """
 
     def __init__(self, url: str, credentials: Iterable[str], paths: Iterable[str]) -> None:
         parts = urlsplit(url)

@@ -16,19 +16,19 @@ _log = get_logger(__name__)
 
 
 class ClaimRecord(NamedTuple):
-    """A claim that raised the fence. Later operations have at least this token."""
+    """A claim that raised the fence. Commands applied later have at least this token."""
 
     sequence: int
     resource: str
     token: FencingToken
     holder: str
     accepted_before: int
-    """The sequence number of the last operation before the claim, or 0."""
+    """The sequence number of the last command applied before the claim, or 0."""
     claimed_ns: int
 
 
 class AcceptedOperation(NamedTuple):
-    """An applied operation."""
+    """The ledger's record of an applied command."""
 
     accepted: int
     """A sequence number that increases across all resources of a ledger."""
@@ -71,7 +71,7 @@ class Ledger(NamedTuple):
 
 
 def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: FencingToken, holder: str) -> bool:
-    """True if ``token`` raises the fence, False if it equals it.
+    """Return True if ``token`` raises the fence, and False if it equals the fence.
 
     Raises :class:`WrongCluster`, :class:`StaleLeader` or :class:`DuplicateGeneration`. Call it before deduplicating, so
     that a deposed leader is refused even for a finished operation.
@@ -94,7 +94,7 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
             next_step="none needed: a newer leader is active and this one steps down",
         )
     if holder != stored.holder:
-        # Two holders of one token: a double vote, or a data directory that runs twice.
+        # Two nodes hold the same token. That means a double vote, or two nodes running on copies of one directory.
         raise DuplicateGeneration(
             f"resource {resource!r} refuses token {token} of {holder}: {stored.holder} presented the same token",
             next_step="stop both nodes and compare their data directories: one of them may be a copy",

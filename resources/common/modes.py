@@ -18,7 +18,7 @@ def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, n
             f"resource {name!r} is in mode {found.mode}: writes without a token have not been observed yet",
             next_step=f"fencepost resource mode {name} observe",
         )
-    # Not below 0: the write may have been stamped by a server whose clock is ahead of this one.
+    # Clamped at 0, because the write may have been stamped by a server whose clock is ahead of this one.
     quiet_for_ns = max(now_ns - max(found.observed_ns, found.last_unfenced_ns), 0)
     if wanted is FenceMode.ENFORCE and quiet_for_ns < quiet_ns:
         what = "the last write without a token was" if found.last_unfenced_ns else "observed for only"

@@ -33,7 +33,7 @@ class Numbered(NamedTuple):
     words: tuple[str, ...]
     """Every word and quoted identifier outside strings and comments, in lower case, in order."""
     identifiers: frozenset[str]
-    """The same, as the catalog spells them."""
+    """The same words and identifiers, in the letter case that the catalog uses."""
 
 
 def number_parameters(sql: str) -> Numbered:
@@ -75,7 +75,7 @@ def number_parameters(sql: str) -> Numbered:
 
 
 def _end_of_comment(sql: str, position: int) -> int:
-    """Comments nest, by the standard."""
+    """Find the end of a block comment. In standard SQL, block comments nest."""
     depth = 1
     while depth:
         found = _BLOCK_ENDS.search(sql, position)

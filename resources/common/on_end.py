@@ -12,7 +12,7 @@ from ...raft.settings import TEXT, Kind, did_you_mean, setting, show
 
 
 def parse_states(value: Any, _folder: Path = Path()) -> tuple[str, ...]:
-    """The given endings, in a fixed order. Raises ValueError."""
+    """The listed final states, in a fixed order. Raises ValueError."""
     if not isinstance(value, list | tuple | set | frozenset) or not value:
         raise ValueError(f'{show(value)} is not a list of states such as ["succeeded", "failed"]')
     for state in value:

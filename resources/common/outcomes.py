@@ -11,11 +11,14 @@ RESULT_BYTES_MAX = 64 * 1024
 """A result is replicated and kept in every node's log and memory."""
 
 BEHIND = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
-"""An earlier attempt of the lane did not succeed. Unlike :func:`waits` it has no reason: nothing needs fixing."""
+"""The outcome of an attempt that was skipped because an earlier one in its lane did not succeed.
+
+Unlike :func:`waits`, it gives no reason, because nothing is wrong with this command.
+"""
 
 
 class Known(NamedTuple):
-    """The ledger's record of an applied operation."""
+    """The ledger's record of an applied command."""
 
     digest: bytes
     result: bytes
@@ -65,5 +68,5 @@ def replay(attempt: Attempt, known: Known) -> AttemptOutcome:
 
 
 def superseded(attempt: Attempt, index: int) -> AttemptOutcome:
-    """A lane never moves back: it continued while this attempt hung."""
+    """The outcome of a late attempt whose lane has already applied a later command."""
     return failed(f"LANE_SUPERSEDED: lane {attempt.lane!r} has moved on to index {index}, past {attempt.index}")

@@ -21,7 +21,10 @@ _log = get_logger(__name__)
 
 
 def document(kind: str = "") -> Syntax:
-    """For content of a media type or file extension. Under any other ``kind``, JSON is recognised by how it starts."""
+    """The escaping for content of the media type or file extension ``kind``.
+
+    If ``kind`` is unknown, a template that starts like JSON is escaped as JSON.
+    """
     name = re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1]
     syntax = _DOCUMENTS.get(name, _untyped)
     # A field with nothing around it is the whole document.
@@ -29,7 +32,10 @@ def document(kind: str = "") -> Syntax:
 
 
 def _enveloping(syntax: Syntax, slot: Slot) -> Escape | None:
-    """A ``{payload}`` that is already in the document's format is not escaped where elements, rows or fields go."""
+    """Choose the escaping for a slot, but leave ``{payload}`` unescaped if the template is only an envelope for it.
+
+    That is the case if the payload is already XML, CSV or form data, and stands where elements, rows or fields go.
+    """
     escape = syntax(slot)
     if escape is None or slot.name != "payload" or syntax not in _ENVELOPES:
         return escape
@@ -40,7 +46,7 @@ def _enveloping(syntax: Syntax, slot: Slot) -> Escape | None:
 
 
 def url(slot: Slot) -> Escape:
-    """For a path with an optional query string."""
+    """The escaping for a URL path with an optional query string."""
     if "?" in slot.before:
         return _percent
     named = _name(slot)
@@ -67,7 +73,7 @@ def file_name(slot: Slot) -> Escape:
 
 
 def _name(slot: Slot) -> Callable[[str], str]:
-    """Refuses to turn ``/customers/{id}`` or ``/customers/{id}.json`` into the collection. An affix may be empty."""
+    """Refuse an empty value if it is a whole path segment: ``/customers/{id}`` must not become ``/customers/``."""
     required = slot.before[-1:] in ("", "/") and slot.after[:1] in ("", "/", "?", ".", ":", ";")
 
     def check(text: str) -> str:
@@ -166,7 +172,7 @@ def _csv(slot: Slot) -> Escape:
 
 
 def _warning(event: str, next_step: str) -> Callable[[], None]:
-    """Logs at its first call only."""
+    """Return a function that logs the warning at its first call only."""
     return cache(lambda: _log.warning(event, next_step=next_step))
 
 
@@ -184,4 +190,4 @@ _ENVELOPES: dict[Syntax, tuple[str, str]] = {
     _csv: (r"(\A|\n)\Z", ""),
     _form: (r"(\A|&)\Z", ""),
 }
-"""Patterns for the template before such a payload, and for the payload's start."""
+"""For each format: a pattern for the template text before an enveloped payload, and one for the payload's start."""

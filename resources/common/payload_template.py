@@ -19,14 +19,18 @@ class NotBindable(Exception):
 
 
 class Values:
-    """The fields of one attempt. ``operation_id``, ``lane``, ``log_index`` and ``payload`` hide the payload's own."""
+    """The fields of one attempt.
+
+    The built-in fields ``operation_id``, ``lane``, ``log_index`` and ``payload`` take precedence over payload keys of
+    the same name.
+    """
 
     def __init__(self, attempt: Attempt) -> None:
         self.payload = attempt.payload
         self._built_in = {"operation_id": attempt.operation_id, "lane": attempt.lane, "log_index": attempt.index}
 
     def value(self, name: str) -> Any:
-        """A payload that is not JSON is a string. Raises :class:`NotBindable`."""
+        """The value of a field. ``payload`` is a string if it is not JSON. Raises :class:`NotBindable`."""
         if name in self._built_in:
             return self._built_in[name]
         try:
@@ -58,7 +62,7 @@ def _field(source: Any, path: str, name: str) -> Any:
 
 
 class Slot(NamedTuple):
-    """A field in a template. In the text ``before`` and ``after`` it, every other field is the digit 1."""
+    """A field in a template, with the text ``before`` and ``after`` it. Other fields appear there as the digit 1."""
 
     name: str
     before: str
@@ -66,8 +70,11 @@ class Slot(NamedTuple):
 
 
 Escape = Callable[[str, Any], str]
-"""Takes a value's text (a string itself, anything else as JSON) and the value, which is bytes if it is already encoded.
-Raises ValueError to refuse it."""
+"""Escapes one value, or raises ValueError to refuse it.
+
+The first argument is the text to escape: a string as it is, and any other value as JSON. The second is the original
+value, or bytes if that was already encoded.
+"""
 
 Syntax = Callable[[Slot], Escape | None]
 """Chooses the escaping for a slot; None inserts the value unchanged."""

@@ -1,4 +1,4 @@
-"""Chooses the ledger rows to delete, a few at a time, once the cluster has forgotten their operations.
+"""Chooses the ledger rows to delete, a few at a time, once the cluster has forgotten their commands.
 
 Rows are scanned in order of acceptance, which is nearly log order, so the expired ones come first.
 """
@@ -12,8 +12,9 @@ from typing import NamedTuple
 class Row(NamedTuple):
     accepted: int
     ours: bool
-    """Whether it belongs to this resource and incarnation. Earlier incarnations' rows stay, because a restored cluster
-    may repeat their operations and reuses their indexes."""
+    """Whether the row belongs to this resource and incarnation. Rows of earlier incarnations are kept, because a
+    restored cluster may repeat their commands and reuses their indexes.
+    """
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
 
 

@@ -1,4 +1,8 @@
-"""Whether an operation was applied. A missing record proves something only after a claim has barred older tokens."""
+"""Answers a query: was this command applied?
+
+A missing record proves that it was not only after this process has claimed the fence, because until then an attempt of
+a deposed leader could still arrive.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +21,10 @@ FIRST_INCARNATION = 1
 def still_holds(
     resource: str, stored: StoredFence | None, cluster: str, claimed: FencingToken | None, holder: str
 ) -> bool:
-    """Whether the fence still has this process's token; False if it has not claimed.
+    """Whether the fence still has this process's token; False if this process has not claimed it.
 
-    Raises :class:`FenceError` where somebody else has raised it since, and :class:`ResourceUnavailable` where it was
-    put back.
+    Raises :class:`FenceError` if another leader has raised the fence since, and :class:`ResourceUnavailable` if the
+    resource was restored to an earlier state.
     """
     check_kept(resource, stored, claimed)
     if claimed is None:
@@ -32,12 +36,16 @@ def still_holds(
 def answer(
     attempt: Attempt, known: Known | None, claimed: FencingToken, forgotten: tuple[int, int] = NOTHING_FORGOTTEN
 ) -> Answered:
-    """``known`` is the ledger's record of the operation. Records up to ``forgotten`` may have been dropped."""
+    """Answer a query from ``known``, the ledger's record of the command, if it has one.
+
+    The ledger may have dropped its records up to the position ``forgotten``.
+    """
     if known is not None and known.digest == attempt.digest:
         return Answered(Found.APPLIED, known.result)
     if known is not None or forgotten == NOTHING_FORGOTTEN:
         return Answered(Found.NOT_APPLIED)
-    # Indexes are comparable only within one incarnation, and that of earlier attempts is unknown.
+    # Log indexes are comparable only within one incarnation. After a restore we cannot tell in which incarnation the
+    # earlier attempts were made, so the answer is unknown.
     is_above = claimed.incarnation == FIRST_INCARNATION and attempt.index > forgotten[1]
     return Answered(Found.NOT_APPLIED) if is_above else UNTOLD
 
@@ -52,7 +60,7 @@ class Lookup(NamedTuple):
 
 
 def past_horizon(attempt: Attempt, lookup: Lookup) -> AttemptOutcome | None:
-    """The outcome of an attempt whose key may have expired. None if it was not applied and may be sent."""
+    """The outcome of an attempt whose idempotency key may have expired, or None if it is safe to send it."""
     if lookup.found is not Found.UNKNOWN:
         return replayed(lookup.result) if lookup.found is Found.APPLIED else None
     hours = attempt.age_ns / 3600e9

@@ -42,7 +42,7 @@ class Finding(NamedTuple):
     key: str
     text: str
     warning: bool = False
-    """For what may be different where the node runs, such as its environment."""
+    """True if the problem may not exist where the node runs, for example a missing environment variable."""
     unusable: bool = False
     """For a warning: the resource cannot work in the process that made the check."""
 
@@ -61,7 +61,7 @@ def parse_rate(value: Any) -> int:
 _RATE_UNITS = {"sec": "s", "second": "s", "min": "m", "minute": "m", "hour": "h", "day": "d"}
 RATE = Kind("rate", lambda value, _folder: parse_rate(value))
 BURST_NS = SECOND // 20
-"""The default burst holds the attempts of this time, so that late timers do not lower the rate."""
+"""The default burst is as many attempts as the rate allows in this time, so that late timers do not lower the rate."""
 
 
 def burst_of(interval_ns: int | None, burst: int | None) -> int:
@@ -85,7 +85,7 @@ class ResourceSettings(ABC):
     name: str
     effects: Mapping[str, Any] = field(default_factory=dict)
     on_end: Mapping[str, OnEnd] = field(default_factory=dict)
-    """By effect. Every kind has this setting, so it is not a field of ``effect_type``."""
+    """The follow-up of each effect. Every kind has this setting, so it is not a field of ``effect_type``."""
     required: bool = setting(
         "required", BOOL, "whether the node is ready only once this resource is active", default=True
     )
@@ -152,7 +152,7 @@ class ResourceSettings(ABC):
     @property
     @abstractmethod
     def guarantee(self) -> Guarantee:
-        """What is certain without connecting. A class attribute will do."""
+        """The guarantee that is certain without connecting. A subclass may define it as a class attribute."""
 
     @abstractmethod
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:

@@ -1,6 +1,6 @@
 """Secrets from files. Wherever a setting ``NAME_env`` names an environment variable, ``NAME_file`` may name a file.
 
-Both fill the same field, and :func:`read_secret` reads either. A node makes a resource or source anew when one of its
+Both fill the same field, and :func:`read_secret` reads either. A node recreates a resource or source when one of its
 files changes, so no kind has to know about files.
 """
 
@@ -25,7 +25,7 @@ class SecretFile(str):
 
 
 def read_secret(environment: Mapping[str, str], place: str) -> str:
-    """The value of a variable, or a file's text without surrounding space. Raises ValueError, which quotes neither."""
+    """The value of a variable, or a file's stripped text. Raises ValueError, which never quotes the secret."""
     if not isinstance(place, SecretFile):
         if not environment.get(place):
             raise ValueError(f"the environment variable {place} is not set")

@@ -124,7 +124,7 @@ class ServerSettings(ResourceSettings):
 
 @dataclass(frozen=True, kw_only=True)
 class BoundedLedgerSettings(ResourceSettings):
-    """A resource that remembers only its latest operations."""
+    """A resource that remembers only its latest commands."""
 
     compared = ("kept",)
 

@@ -32,7 +32,7 @@ class Again(Exception):
     def __init__(self, *, contended: bool = False) -> None:
         super().__init__()
         self.contended = contended
-        """An attempt waited for another writer, and would wait again each time it is sent."""
+        """True if an attempt had to wait for another writer's lock, and would wait again each time it is sent."""
 
 
 class Lookups:
@@ -46,7 +46,10 @@ class Lookups:
         self._all_new_under: FencingToken | None = None
 
     def needed(self, token: FencingToken, attempts: Sequence[Attempt]) -> bool:
-        """If False, raise :class:`Again` unless every attempt is applied and recorded."""
+        """Whether to look the batch up first.
+
+        If not, the caller must raise :class:`Again` unless every attempt is applied and recorded.
+        """
         previous, self._all_new_under = self._all_new_under, None
         return previous != token or {attempt.number for attempt in attempts} != {1}
 
@@ -64,7 +67,10 @@ class BatchRefused(Exception):
 
 
 class OneByOne:
-    """Finds the cause of :class:`BatchRefused`: yields attempts, each to be executed inside :meth:`deciding`."""
+    """Finds the attempt that caused :class:`BatchRefused` by executing the attempts one at a time.
+
+    Iterate over it, and execute each attempt inside :meth:`deciding`.
+    """
 
     def __init__(self, attempts: Sequence[Attempt]) -> None:
         self._attempts = attempts
@@ -98,7 +104,11 @@ class OneByOne:
 
 @contextlib.contextmanager
 def refusable(resource: str, token: FencingToken, operations: int) -> Iterator[list[FenceError]]:
-    """Wraps a transaction. Raises the refusal put into the list, whether or not its record could be committed."""
+    """Wrap a transaction in which the fence may refuse the batch.
+
+    The transaction puts its refusal into the list instead of raising it, so that it can still commit a record of the
+    refusal. The error is raised afterwards, even if that commit fails.
+    """
     refusal: list[FenceError] = []
     try:
         yield refusal
@@ -112,12 +122,12 @@ def refusable(resource: str, token: FencingToken, operations: int) -> Iterator[l
 
 
 def fence_in(resource: str, row: Any) -> tuple[StoredFence | None, int]:
-    """The fence and the newest operation's sequence number, from a row that starts with them."""
+    """The fence and the newest record's sequence number, from a row that starts with them."""
     return (None, 0) if row is None else (StoredFence(resource, row[0], FencingToken(row[1], row[2]), row[3]), row[4])
 
 
 def operation_rows(batch: Decisions) -> list[tuple[Any, ...]]:
-    """The columns that differ between the applied operations of a batch."""
+    """For each applied command of a batch, the columns that differ from row to row."""
     return [
         (each.operation_id, each.digest, each.effect, each.lane, each.index, each.number, result)
         for each, result in batch.applied

@@ -60,7 +60,7 @@ def _column(payloads: list[Any], name: str) -> list[Any]:
 
 
 def _field(fields: dict[str, Any], name: str) -> Any:
-    """The value at a dotted name. Below the first key a missing one gives None, as with SQL's own JSON operators."""
+    """The value at a dotted name. A missing nested key gives None, as with SQL's own JSON operators."""
     key, *steps = name.split(".")
     value = fields[key]
     for step in steps:

@@ -95,7 +95,7 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
                     return None
                 with contextlib.suppress(FileExistsError):
                     calls.mkdir(folder, descriptor)
-                calls.sync(descriptor)  # Also if another process created it, and may not have synced it.
+                calls.sync(descriptor)  # sync even if another process created it
                 below = calls.open_folder(folder, descriptor)
             os.close(descriptor)
             descriptor = below
@@ -112,7 +112,7 @@ def _check_writable(name: str, at: int) -> None:
 
 
 class Waits(Exception):
-    """The command must wait, for a reason that is not its fault."""
+    """The command must wait because of a problem with the folder, not with the command."""
 
 
 @dataclass(slots=True)

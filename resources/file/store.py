@@ -139,7 +139,11 @@ class FileStore:
         return answer
 
     def _stand(self, epoch: Epoch) -> None:
-        """Check that no successor has taken over: a refusal caused by its writes would be wrong."""
+        """Raise :class:`Revoked` if a successor has taken over.
+
+        A batch that commits nothing has no rename that could fail. Without this check, a deposed leader could fail a
+        command because of files that its successor wrote.
+        """
         try:
             self._calls.list(self._at("epochs", epoch.name))
         except FileNotFoundError as error:
@@ -199,9 +203,10 @@ class FileStore:
     # -- epochs --------------------------------------------------------------------------------------
 
     def _enter(self, mine: Epoch, owner: str) -> bool:
-        """Create this leader's epoch and remove lower ones. False if that was already done.
+        """Create this leader's epoch and remove lower ones. Returns False if that was already done.
 
-        Creating comes before listing, so of two racing leaders at least one sees the other, and the lower yields.
+        The epoch is created before the others are listed. So if two leaders race, at least one sees the other, and the
+        one with the lower token gives up.
         """
         if self._entered == mine:
             return False
@@ -279,7 +284,7 @@ class FileStore:
     def _clean_up(self, epoch: Epoch, state: State) -> None:
         """Delete files that deposed leaders staged and never committed.
 
-        Only lower epochs: this leader may have been frozen while a newer one staged files.
+        Only files of lower epochs are deleted, because this leader may have been frozen while a newer one staged files.
         """
         wanted = {move.staged for move in state.moves}
         for name in self._calls.list(self._at("staged")):
@@ -290,7 +295,7 @@ class FileStore:
     # -- refusals ------------------------------------------------------------------------------------
 
     def note_refusal(self, row: list[object]) -> None:
-        """Stored apart from the state, which a refused leader must not write. Never raises."""
+        """Append a refusal to a file of its own, because a refused leader must not write the state. Never raises."""
         path = self._at("refusals")
         with contextlib.suppress(OSError):
             if os.path.exists(path) and os.stat(path).st_size > REFUSALS_BYTES_MAX:

@@ -47,7 +47,7 @@ __all__ = ["HttpEffect", "HttpResource"]
 
 _HOUR_NS = 3_600_000_000_000
 _SPARE_CONNECTIONS = 4
-"""For claims and queries, which do not count towards ``concurrency``."""
+"""Extra connections for claims and queries, which do not count towards ``concurrency``."""
 
 
 class HttpResource(LocalFenceAdapter):
@@ -190,7 +190,7 @@ class HttpResource(LocalFenceAdapter):
             **request.headers,
             self._key_header: key,
             "Content-Type": template.content_type,
-            # For APIs that check tokens themselves.
+            # These are for APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
         if attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
@@ -208,12 +208,15 @@ class HttpResource(LocalFenceAdapter):
         return await self._judged(attempt, reply)
 
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> Reply:
-        """Follows only a redirect that adds or drops a trailing slash: any other may end at a login page's 200."""
+        """Send a request. Follows a redirect only if it adds or drops a trailing slash.
+
+        Any other redirect may lead to a login page, whose 200 would be taken for success.
+        """
         reply = await self._client.request(method, url, headers=headers, content=body, whole=False)
         if reply.status in (307, 308) and self._proxy is None:
             path, mark, query = url.partition("?")
             twin = (path.removesuffix("/") if path.endswith("/") else f"{path}/") + mark + query
-            # The first request was sent, so its answer stands if the second cannot be.
+            # The first request was sent, so its response is used if the second request cannot be sent.
             with contextlib.suppress(ValueError, NotSent):
                 if urljoin(url, reply.headers.get("Location", "")) == twin:
                     return await self._client.request(method, twin, headers=headers, content=body, whole=False)

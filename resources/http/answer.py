@@ -83,7 +83,7 @@ def _result(reply: Reply, body_bytes_max: int) -> bytes:
 
 
 def _inflated(reply: Reply, bytes_max: int) -> bytes:
-    """Some servers compress although they were asked not to."""
+    """Decompress the body. Some servers compress although they were asked not to."""
     if reply.headers.get("Content-Encoding", "").lower() in ("gzip", "deflate"):
         with contextlib.suppress(zlib.error):
             stream = zlib.decompressobj(zlib.MAX_WBITS | 32)
@@ -102,7 +102,7 @@ def _text(reply: Reply, body: bytes) -> str | None:
     if is_json and b"\0" not in body:
         charsets.insert(0, "utf-8")  # JSON is UTF-8 (RFC 8259), whatever default a web server appends to the type.
     if body.isascii():
-        charsets.append("ascii")  # For a misspelt character set.
+        charsets.append("ascii")  # a fallback for a misspelt character set
     for charset in charsets:
         with contextlib.suppress(LookupError, ValueError):
             # Encoding again rejects lone surrogates, which some codecs let through.
@@ -118,8 +118,8 @@ class StoredErrors:
         self._last: OrderedDict[str, tuple[bytes, int]] = OrderedDict()
 
     def is_stored(self, operation_id: str, reply: Reply) -> bool:
-        """Whether the API says so, or has answered the same ``limit`` times in a row (0: no limit)."""
-        # 303 points at the result of a request that was processed: repeating it tells no more.
+        """Whether the API marks the error as a replay, or has returned it ``limit`` times in a row (0: no limit)."""
+        # A 303 points at the result of a request that was processed, so a retry would get the same response.
         if reply.status == 303 or (is_replay(reply.headers) and reply.status >= 300):
             return True
         if reply.status < 500 or reply.status in AWAY or not self._limit:

@@ -107,7 +107,7 @@ class ProxyLink:
         why = f"{code}: {_json(reply).get('detail', '')}"
         if code == "OUTCOME_UNKNOWN":
             if self.guarantee is Guarantee.FENCED:
-                return unknown(why)  # Sent again within its horizon.
+                return unknown(why)  # the API deduplicates, so it is sent again within its horizon
             return doubt(why)
         if code == "BUSY":
             return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, 1_000_000_000)

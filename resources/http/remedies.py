@@ -19,7 +19,7 @@ _REMEDIES = {
 
 
 def remedy_for(error: str) -> str:
-    """The first that matches; empty if there is no general advice."""
+    """The first remedy whose pattern matches the error; empty if there is none."""
     # What follows a status is the API's own text, which must not choose the remedy.
     ours = re.sub(r"(HTTP \d+).*", r"\1", error, flags=re.DOTALL)
     return next((remedy for pattern, remedy in _REMEDIES.items() if re.search(pattern, ours)), "")

@@ -26,7 +26,7 @@ _TOO_LARGE = (10054, 10097)
 _NOT_STORED = (10002, 10023, 10060, 10109)
 """The account or server is full, another stream has the subject, or the stream is sealed."""
 _ID_RESERVED = 10158
-"""The id is known, but has no stored message. Before 2.11 the reply is a duplicate with sequence 0."""
+"""The stream has reserved the id but stored no message. Before 2.11 it reports a duplicate with sequence 0 instead."""
 _STORE_FAILED = 10077
 """A full stream, or an I/O error after which the message may exist."""
 
@@ -117,12 +117,12 @@ class NatsResource(LocalFenceAdapter):
             "Fencepost-Digest": attempt.digest.hex(),
             "Fencepost-Token": str(token),
         }
-        if attempt.metadata:  # Older servers also find the names of their own headers in values.
+        if attempt.metadata:  # Skip values that contain "Nats-": older servers mistake them for their own headers.
             headers |= {name: value for name, value in trace_context(attempt.metadata).items() if "Nats-" not in value}
         started_ns = time.monotonic_ns()
         async with self._connection() as connection:
             if attempt.age_ns or not self._covers(subject):
-                await self._read_stream(connection)  # It can be edited at any time.
+                await self._read_stream(connection)  # the stream's configuration can change at any time
             # The other half of the window is the margin for delivery and for clock error.
             if attempt.age_ns and attempt.age_ns + time.monotonic_ns() - started_ns > self._window_ns // 2:
                 window = format_duration(self._window_ns)
@@ -147,7 +147,10 @@ class NatsResource(LocalFenceAdapter):
         return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", duplicate)
 
     async def _differs(self, connection: Connection, sequence: int, attempt: Attempt) -> bool:
-        """The server compares only ids. If the original cannot be read, its acknowledgement stands."""
+        """Whether the stored message with this id has other content. The server itself compares only ids.
+
+        If the stored message cannot be read, it is assumed to be the same.
+        """
         with suppress(NotDelivered, NoAnswer, KeyError):
             reply = await connection.request(f"$JS.API.STREAM.MSG.GET.{self._stream}", encode({"seq": sequence}))
             return attempt.digest.hex().encode() not in base64.b64decode(reply["message"]["hdrs"])
@@ -159,7 +162,8 @@ def _rejection(ack: Mapping[str, Any]) -> AttemptOutcome:
     code, text = error.get("err_code"), error.get("description", "the message is not stored yet")
     if code == _ID_RESERVED or (ack.get("duplicate") and not error):
         # A replicated stream reserves an id before it stores the message, and some releases keep the reservation if
-        # they then refuse it. Either way this copy was dropped. If an earlier one is uncertain, the log knows.
+        # they then refuse the message. Either way this attempt stored nothing. If an earlier attempt may have, the
+        # outbox has recorded that already.
         return waits(
             "the stream has reserved this id, for a message that it is still storing or that it has refused; "
             "the reservation ends with the duplicate window"

@@ -71,5 +71,9 @@ def overlaps(subject: str, stream_subject: str) -> bool:
 
 
 def message_id(operation_id: str) -> str:
-    """Distinct ids must stay distinct although headers are trimmed. Older servers also find header names in values."""
+    """The operation id, percent-encoded for the Nats-Msg-Id header.
+
+    Servers trim header values, which could make two ids equal. Older servers also mistake "Nats-" in a value for a
+    header.
+    """
     return quote(operation_id, safe=string.punctuation.replace("%", "")).replace("Nats-", "Nats%2D")

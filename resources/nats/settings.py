@@ -46,7 +46,7 @@ class Settings(ServerSettings, TlsSettings):
         return NatsResource(self.name, self.stream, templates, pool, cluster_id, self.concurrency)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        if "@" in self.url:  # A user without a password is a token.
+        if "@" in self.url:  # in NATS, a user name without a password is a secret token
             yield "url", "holds credentials; put the whole address into an environment variable and set url_env"
         else:
             yield from super().validate(table)

@@ -82,7 +82,7 @@ class PostgresResource(LedgerAdapter):
         )
         self._catalog = Catalog(name, self._statements.values())
         self._grown: Counter[str] = Counter()
-        """By lane, the operations applied since it was last pruned."""
+        """For each lane, the number of commands applied since it was last pruned."""
         self._guard = Guard(name)
         self._lookups = Lookups()
         self._lock = asyncio.Lock()
@@ -135,7 +135,7 @@ class PostgresResource(LedgerAdapter):
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        """Ordered lanes are pruned by :meth:`_forget` instead, which records what each has dropped."""
+        """Prune old records. Ordered lanes are left to :meth:`_forget`, which notes what each lane has dropped."""
         async with self._lock, self._fenced(token, holder) as (connection, _, newest):
             begin, in_lanes = self._claimed.pruned, self.dedupe is Dedupe.TABLE
             found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
@@ -242,7 +242,7 @@ class PostgresResource(LedgerAdapter):
         claiming: bool = False,
         lock: str = tables.LOCK_FENCE,
     ) -> AsyncIterator[tuple[Session, StoredFence | None, int]]:
-        """A transaction that has passed the fence, with the fence and the newest operation that it found."""
+        """Begin a transaction and pass the fence. Yields it with the stored fence and the newest sequence number."""
         await self._describe()
         with refusable(self.name, token, len(attempts)) as refusal:
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
@@ -261,7 +261,7 @@ class PostgresResource(LedgerAdapter):
     # -- the parts of the transaction --------------------------------------------------------------
 
     async def _locked_fence(self, connection: Session, lock: str = tables.LOCK_FENCE) -> tuple[StoredFence | None, int]:
-        """The fence, locked until the transaction ends, and the sequence number of the newest operation."""
+        """The fence, locked until the transaction ends, and the sequence number of the newest record."""
         row = await connection.fetchrow(lock, self.name)
         if row is None:
             # There is no row to lock yet, so an advisory lock serialises the first claims.
@@ -282,7 +282,7 @@ class PostgresResource(LedgerAdapter):
         await connection.execute(tables.WRITE_CLAIM, self.name, *token, holder, self._time_ns())
 
     async def _read_known(self, connection: Session, batch: Decisions) -> None:
-        """Read the batch's applied operations and lane positions in one exchange."""
+        """Read the records of the batch's commands and the lane positions in one round trip."""
         lanes = list({attempt.lane for attempt in batch.attempts if attempt.lane})
         wanted = ([attempt.operation_id for attempt in batch.attempts], self.name, self._connection.seqscan)
         query = (tables.READ_KNOWN, *wanted, lanes) if lanes else (tables.READ_OPERATIONS, *wanted)
@@ -293,7 +293,7 @@ class PostgresResource(LedgerAdapter):
                 batch.known[row["operation_id"]] = Known(row["digest"], row["result"])
 
     async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Decisions) -> int:
-        """Verify the catalog and write the applied operations. Returns the sequence number of the last, or 0."""
+        """Verify the catalog and record the applied commands. Returns the sequence number of the last, or 0."""
         if not batch.applied:
             return await self._catalog.verify(connection)
         row = (self.name, *token, holder, self._time_ns(), *zip(*operation_rows(batch), strict=True))

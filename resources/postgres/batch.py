@@ -25,10 +25,11 @@ FAILURES_SHARE = 16
 
 
 class Batch:
-    """Executes attempts in order. Consecutive attempts of one effect form a run, which is sent in one exchange.
+    """Executes attempts in order. Consecutive attempts of one effect form a run, which is sent in one round trip.
 
-    Without ``careful`` the first failure raises :class:`Again`; nearly every batch has none. With it each exchange has
-    a savepoint, and a failing run is bisected. With ``alone`` every run has one attempt.
+    Nearly every batch succeeds, so the first try uses no savepoints, and any failure raises :class:`Again`. The batch
+    is then repeated with ``careful``: each run gets a savepoint, and a failing run is bisected to find the attempt at
+    fault. With ``alone``, every run has just one attempt.
     """
 
     def __init__(self, session: Session, decisions: Decisions, *, careful: bool, alone: bool) -> None:
@@ -39,7 +40,7 @@ class Batch:
         self._run: _Run | None = None
         self._failures = 0
         self._plain = False
-        """Every attempt will be executed and succeed, or the batch raises."""
+        """True on the fast path, where either every attempt is executed and succeeds, or the whole batch raises."""
 
     async def run(self, statements: Mapping[str, Statement]) -> None:
         """Raises :class:`Again`, or an error that is about the server and not about an attempt."""
@@ -150,7 +151,7 @@ class _Run:
         self._bytes += size
 
     def bears_on(self, attempt: Attempt, decisions: Decisions) -> bool:
-        """Whether ``attempt`` cannot be decided before this run is: a lane's attempts are decided in order."""
+        """Whether this run must be sent before ``attempt`` can be decided, because they share an id or a lane."""
         index = self._lanes.get(attempt.lane)
         if index is not None and (attempt.index <= index or attempt.operation_id in decisions.known):
             return True

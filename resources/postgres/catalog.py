@@ -1,8 +1,9 @@
 """Keeps what a resource knows about its tables current while they are migrated.
 
-Statements are not described again in every transaction: the driver leaves that request open, and no server timeout
-would then end a frozen leader. Instead each batch compares the definitions of the tables and functions that the
-statements name. It does so after its effects, whose locks keep a migration out until COMMIT.
+Describing each statement again in every transaction would be simplest. But the driver leaves that request open, and
+while it is open no server timeout applies, so a frozen leader would hold the fence forever. Instead, each batch checks
+that the definitions of the tables and functions that its statements name are unchanged. It checks after executing its
+effects, whose locks keep a migration out until COMMIT.
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ _READ_UNLOGGED = """WITH RECURSIVE written AS (
     )
     SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'
         AND (oid IN (SELECT oid FROM written) OR relnamespace = 'fencepost'::regnamespace)"""
-"""Parsing a statement locks its target. Tables that triggers and functions write are locked once it has executed."""
+"""Finds the UNLOGGED tables that this transaction writes to, by the locks that it holds.
+
+Parsing a statement locks its target. Tables that triggers and functions write are locked only once it has executed.
+"""
 
 
 class Migrated(Exception):
@@ -77,7 +81,10 @@ class Catalog:
         self.described_on = session
 
     async def verify(self, session: Session, select: str = "SELECT 0", *parameters: Any) -> int:
-        """Raises :class:`Migrated`. Shares its round trip with a SELECT of one integer, which it returns."""
+        """Raise :class:`Migrated` if a definition has changed.
+
+        To save a round trip, it also executes ``select``, which must yield one integer, and returns that.
+        """
         value, definitions = await session.fetchrow(f"{select}, {self._read_definitions}", *parameters)
         if sorted(definitions) != self._definitions:
             self.described_on = None

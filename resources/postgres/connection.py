@@ -62,7 +62,7 @@ class PostgresBounds:
     statement_ns: int = 10_000_000_000
     """One statement, its waits for locks included: ``statement_timeout``."""
     lock_ns: int = 4_000_000_000
-    """One wait for a lock: ``lock_timeout``. Longer than ``idle_ns``, so that one claim outlasts a frozen holder."""
+    """One wait for a lock: ``lock_timeout``. It exceeds ``idle_ns``, so that a claim outwaits a frozen leader."""
     idle_ns: int = 2_000_000_000
     """Between two statements of a transaction: ``idle_in_transaction_session_timeout``."""
 
@@ -173,7 +173,7 @@ class PostgresConnection:
             failures = list(error.failures.values())
             if len(failures) == 1:
                 raise self._not_connected(failures[0]) from failures[0]
-            # A host that answered knows more about the cause than one that did not.
+            # An error from a host that answered says more about the cause than a failure to connect.
             telling = min(failures, key=lambda failure: isinstance(failure, OSError))
             cause = self._not_connected(telling)
             message = f"resource {self._name!r}: no host of {self.place} can be used: {error}"
@@ -260,7 +260,7 @@ class PostgresConnection:
         self.seqscan = row["enable_seqscan"]
 
     async def _end_stalled_sessions(self, connection: Any) -> None:
-        """Apply the idle timeout to this resource's other sessions where the server does not.
+        """End this resource's stalled sessions that the server's idle timeout misses.
 
         Between preparing a statement and executing it, a session counts as active, and no timeout ends it.
         """
@@ -287,9 +287,9 @@ class PostgresConnection:
     async def transaction(self, *, of_batch: bool = False) -> AsyncIterator[Session]:
         """``BEGIN`` … ``COMMIT``; rolled back on any error.
 
-        Raises :class:`ResourceUnavailable`, with outcome ``retry`` where certainly nothing was
-        applied and ``unknown`` where the commit itself failed. With ``of_batch``, an error that a command
-        may have caused raises :class:`BatchRefused`.
+        Raises :class:`ResourceUnavailable`, with outcome ``retry`` if certainly nothing was applied and ``unknown`` if
+        the commit itself failed. With ``of_batch``, an error that a command may have caused raises
+        :class:`BatchRefused`.
         """
         asyncpg = self._asyncpg
         connection = await self.open()
@@ -299,7 +299,8 @@ class PostgresConnection:
         try:
             await connection.execute(self._begin)
             if self._read_only_role:
-                # The override would also apply if the server was retired since this connection was made.
+                # READ WRITE also overrides a server that was made read-only after we connected, so check for that
+                # again.
                 await check_writable(connection.driver, may_override=True)
             yield connection
             committing = True
@@ -310,7 +311,8 @@ class PostgresConnection:
         except broken as error:
             self._direct &= sqlstate(error) != STATEMENT_GONE
             definite = session_survives(error)
-            # Classes 22 and 54 outside an effect: an id or lane that the ledger's encoding or index cannot hold.
+            # Outside an effect, SQLSTATE classes 22 and 54 mean that the ledger cannot store or index a command's id or
+            # lane.
             by_command = committing or sqlstate(error)[:2] in ("22", "54")
             if of_batch and definite and by_command and cause_of(error) is not Cause.SERVER:
                 await self._abandon(connection)

@@ -24,7 +24,7 @@ _TCP_OPTIONS = {
 
 
 class Unsuitable(Exception):
-    """The server answers, but must not be used. The message continues its name."""
+    """The server answers, but must not be used. The message is worded to follow the server's name."""
 
     def __init__(self, why: str, next_step: str) -> None:
         super().__init__(why)
@@ -108,7 +108,7 @@ class Connector:
             except (OSError, asyncpg.PostgresError) as error:
                 errors.append(error)
                 if not isinstance(error, OSError) and sqlstate(error)[:2] not in ("08", "28"):
-                    break  # The other transport helps only with the handshake and with pg_hba.conf.
+                    break  # switching TLS on or off helps only with handshake and pg_hba.conf errors
         # If both transports fail, a wrong password says more than pg_hba.conf refusing the other transport.
         raise max(errors, key=lambda e: (isinstance(e, asyncpg.InvalidPasswordError), not isinstance(e, OSError)))
 

@@ -49,7 +49,7 @@ class Statement:
         self.runs = Runs(numbered)
         """The same statement for many attempts at once."""
         if not numbered.words or numbered.words[0].upper() not in _STATEMENTS:
-            # Anything else could end the transaction that fence, dedupe and effect share.
+            # Any other statement could end the transaction that the effect shares with the fence check.
             raise self.error(f"it must be one statement that starts with {', '.join(_STATEMENTS)}")
         if SCHEMA_NAME in numbered.words:
             raise self.error(f"it names {SCHEMA_NAME}, the schema of the fence")

@@ -59,13 +59,16 @@ _SERVER = frozenset(
         "58030",  # io_error
     }
 )
-"""These affect every command. Other errors of the classes above may be one command's, unless they end the session."""
+"""These errors affect every command. Other errors of the classes above may be caused by one command."""
 _VALUE_REFUSED = frozenset(
     {"ExecWithCheckOptions", "exec_stmt_raise", "get_ts_config_oid", "regconfigin", "getJsonPathVariable"}
 )
-"""Server routines whose class 42 errors are about one command: row-level security, RAISE, and names inside values."""
+"""The server routines whose class 42 errors are caused by one command's values, not by the SQL.
+
+They cover row-level security, RAISE, and names inside values.
+"""
 _BAD_INPUT = frozenset({"42601", "42602", "42622", "0A000"})
-"""Also raised for a value, by ``to_tsquery`` for example. The error then has no position in the SQL."""
+"""Syntax errors that a value can cause too, for example in ``to_tsquery``. They then have no position in the SQL."""
 _STATEMENT_CLASSES = frozenset({"42", "0A"})
 _DRIVER_STATE = frozenset({"InterfaceError", "InternalClientError", "OutdatedSchemaCacheError"})
 STATEMENT_GONE = "26000"
@@ -90,7 +93,7 @@ _NEXT_STEPS = {
     "23": "a constraint that was added to the table refuses fencepost's statement; relax it",
     "P0": "a trigger on the table refuses fencepost's statement; exempt the role in the url",
 }
-"""By SQLSTATE, or by its class."""
+"""Advice for each SQLSTATE, or for its two-character class."""
 
 
 def sqlstate(error: BaseException) -> str:

@@ -145,8 +145,11 @@ class Guard:
         return int(row["fresh"])
 
     async def _stand(self, connection: Any, mode: FenceMode, tables: frozenset[str], *, strictly: bool = False) -> None:
-        """Create the missing triggers of ``mode``. Observing triggers may stay: they sort later, so they never count
-        a refused statement."""
+        """Create the missing triggers of ``mode``.
+
+        Triggers of the observe mode may stay. Triggers fire in order of name, so the enforcing one refuses a statement
+        before the observing one could count it.
+        """
         name = _trigger_name(self._resource, mode)
         for row in await connection.fetch(READ_TABLES, sorted(tables), name):
             if not row["guardable"] or row["guarded"]:
@@ -195,7 +198,7 @@ def _trigger_name(resource: str, mode: FenceMode) -> str:
 
 
 def _trigger(table: str, name: str, resource: str, mode: FenceMode) -> str:
-    """BEFORE, so that a refused statement fires no row triggers. Statements that match no rows count too."""
+    """The SQL for a guard trigger. It fires BEFORE, so that a refused statement fires no row triggers."""
     quoted = '"' + name.replace('"', '""') + '"'
     argument = "'" + resource.replace("'", "''") + "'"
     return f"""CREATE TRIGGER {quoted} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {table} FOR EACH STATEMENT

@@ -20,7 +20,7 @@ PATIENCE_MS = 500
 """The lock timeout for repairs that can wait. It is below ``deadlock_timeout``, so no other transaction is aborted."""
 
 WRITERS_MAX = 1_000
-"""Distinct writers per resource. Further ones are counted without their application name."""
+"""The most distinct writers listed per resource. Further ones are counted without their application name."""
 FOLDED_AT_ONCE = 10_000
 
 HAS_GUARDS = "SELECT to_regclass('fencepost.modes') IS NOT NULL"

@@ -65,7 +65,7 @@ class LedgerConnection(PostgresConnection):
         await connection.execute("COMMIT")
 
     async def _add_replica_identities(self, session: Session) -> None:
-        """Only a publication needs them, so a table that is busy or not the role's own is left for the next time."""
+        """Add missing replica identities. Only publications need them, so a busy or foreign table is skipped."""
         for (table,) in await session.fetch(tables.READ_WITHOUT_IDENTITY):
             alter = f"ALTER TABLE fencepost.{table} REPLICA IDENTITY FULL"
             restore = f"SET LOCAL lock_timeout = {self._bounds.lock_ns // 1_000_000}"

@@ -30,9 +30,9 @@ _SET_FOR = {"user": "role", "database user": "role", "database": "database", "cl
 
 
 async def check_writable(connection: Any, *, may_override: bool) -> tuple[bool, bool]:
-    """Whether the role is read-only by default, and whether it could see that the server is, too.
+    """Check that the server may be written to, or raise :class:`Unsuitable`. Call it in a transaction.
 
-    Call it in a transaction. Raises :class:`Unsuitable`.
+    Returns whether the role is read-only by default, and whether the role is able to see the server's own default.
     """
     origin, sees_files = await connection.fetchrow(_READ_ORIGIN)
     if origin == "standby":

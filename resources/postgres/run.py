@@ -20,7 +20,7 @@ between two writes would hold the fence indefinitely."""
 RUN_LENGTH_FIRST = 16
 RUN_LENGTH_MAX = 256
 QUICK_S = 0.25
-"""The run length doubles after a faster run and halves after a slower one, because one timeout covers a whole run."""
+"""A run faster than this doubles the run length and a slower one halves it, since one timeout covers a whole run."""
 
 _NUMBER = "fencepost_attempt"
 _CAN_RETURN = frozenset({"insert", "update", "delete"})

@@ -39,7 +39,7 @@ async def hide_ledger(connection: Any) -> bool:
 
 
 async def uses_misplaced_tables(connection: Any, resource: str, sql: str, *, warn: bool) -> bool:
-    """Whether ``sql`` finds tables of the user's in the ledger's schema, where versions up to 0.2 created them.
+    """Whether ``sql`` uses application tables that versions up to 0.2 created in the ledger's schema by mistake.
 
     Hiding the schema would then split their rows between two tables, so it has to stay on the path. If that leaves a
     name ambiguous, only the user can tell which table is meant, and this raises :class:`ConfigurationError`.

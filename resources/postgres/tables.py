@@ -8,12 +8,12 @@ from .guard_tables import PASS
 
 
 class Dedupe(StrEnum):
-    """How a repeated operation is recognised (docs/resources/postgres.md)."""
+    """How a repeated command is recognised (docs/resources/postgres.md)."""
 
     TABLE = "table"
-    """One row per operation."""
+    """One row per command."""
     ORDERED_LANE = "ordered-lane"
-    """One row per lane, plus its latest results. Operations without a lane get one row each."""
+    """One row per lane, plus its latest results. Commands without a lane get one row each."""
 
 
 SCHEMA_NAME = "fencepost"
@@ -23,7 +23,7 @@ SCHEMA_LOCK = 0x66656E6365
 
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
 TABLES = ("fence", "claims", "operations", "lanes", "refusals", "format", "modes", "unfenced", "writers")
-"""Those of :data:`SCHEMA` and of the guards."""
+"""The tables of :data:`SCHEMA` and of the guards."""
 SCHEMA = """
 -- IF NOT EXISTS would need the CREATE privilege on the database even if an administrator has made the schema.
 DO $$ BEGIN IF to_regnamespace('fencepost') IS NULL THEN CREATE SCHEMA fencepost; END IF; END $$;
@@ -97,7 +97,7 @@ END IF; END $$"""
 
 READ_WITHOUT_IDENTITY = """SELECT relname FROM pg_class
     WHERE relnamespace = 'fencepost'::regnamespace AND relname IN ('format', 'unfenced') AND relreplident = 'd'"""
-"""Tables without a primary key, as versions up to 0.2 made them. Rows cannot be deleted once they are published."""
+"""Finds tables that versions up to 0.2 created without a replica identity. DELETE fails on them in a publication."""
 
 READ_FORMAT = "SELECT max(version) FROM fencepost.format"
 WRITE_FORMAT = f"INSERT INTO fencepost.format VALUES ({SCHEMA_VERSION})"
@@ -108,8 +108,8 @@ REFUSALS_KEPT = 10_000
 # lock's last holder committed. A snapshot taken before the wait would not show its dedupe rows.
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
-# The ledger outgrows its statistics, and the planner would scan it in every batch until the next ANALYZE.
-# So locking the fence disables sequential scans, and the lookup restores the setting for the effects.
+# The ledger grows faster than its statistics are updated, so the planner would scan it in every batch until the next
+# ANALYZE. Locking the fence therefore disables sequential scans, and the lookup restores the setting for the effects.
 ONLY_BY_INDEX = "set_config('enable_seqscan', 'off', true)"
 
 READ_NEWEST = "SELECT accepted FROM fencepost.operations WHERE resource = $1 ORDER BY accepted DESC LIMIT 1"
@@ -117,7 +117,7 @@ _NEWEST = f"coalesce(({READ_NEWEST}), 0) AS newest"
 READ_FENCE = "SELECT cluster, incarnation, term, holder, 0 FROM fencepost.fence WHERE resource = $1"
 LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
-"""Always sets the pass, because another resource may guard the same tables."""
+"""Locks the fence. It sets ``PASS`` even in mode off, because another resource may guard the same tables."""
 LOCK_FENCE_WITHOUT_LOOKUP = LOCK_FENCE.replace(f", {ONLY_BY_INDEX}", "")
 LOCK_FIRST_FENCE = "SELECT pg_advisory_xact_lock(hashtextextended('fencepost ' || $1::text, 0))"
 FIRST_FENCE = f"""INSERT INTO fencepost.fence (resource, cluster, incarnation, term, holder)
@@ -133,7 +133,7 @@ WRITE_CLAIM = """INSERT INTO fencepost.claims (resource, incarnation, term, hold
 
 _FOUND = """SELECT operation_id, digest, result, resource FROM fencepost.operations
             WHERE operation_id = ANY($1::text[]) OFFSET 0"""
-"""OFFSET keeps the resource condition out, or the planner might scan the index that starts with the resource."""
+"""OFFSET 0 keeps the planner from pushing the resource condition down and then choosing the wrong index."""
 READ_OPERATIONS = f"""SELECT operation_id, digest, result FROM ({_FOUND}) AS found WHERE resource = $2
     UNION ALL SELECT NULL, NULL, NULL WHERE set_config('enable_seqscan', $3, true) IS NULL"""
 QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {_NEWEST},
@@ -143,7 +143,7 @@ QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {
         LEFT JOIN fencepost.operations ON operations.resource = fence.resource AND operations.operation_id = $2
         LEFT JOIN fencepost.lanes ON lanes.resource = fence.resource AND lanes.lane = $3
     WHERE fence.resource = $1"""
-"""The fence and one operation's record, from one snapshot."""
+"""The fence and one command's record, from one snapshot."""
 _WRITTEN = """written AS (INSERT INTO fencepost.operations
         (resource, operation_id, digest, effect, lane, log_index, incarnation, term, holder, attempt, result,
         applied_ns)
@@ -167,7 +167,7 @@ READ_KNOWN = f"""SELECT operation_id, digest, result, NULL AS lane, 0, 0, 0, 0 F
         ) AS mark
     UNION ALL
     SELECT NULL, NULL, NULL, NULL, 0, 0, 0, 0 WHERE set_config('enable_seqscan', $3, true) IS NULL"""
-"""Operations and lane positions in one round trip. Each row holds one or the other."""
+"""Command records and lane positions in one round trip. Each row holds one or the other."""
 WRITE_OPERATIONS_AND_LANES = f"""WITH moved AS (
         INSERT INTO fencepost.lanes (resource, lane, incarnation, log_index)
         SELECT $1, moved.lane, $2, moved.log_index FROM unnest($13::text[], $14::bigint[]) AS moved (lane, log_index)

@@ -1,6 +1,6 @@
 """TLS to a PostgreSQL server, from libpq's parameters (manual, SSL Support).
 
-asyncpg can build the context itself, but it fails if the home directory is closed, as it is under the systemd unit,
+asyncpg can build the context itself, but it fails if the home directory is unreadable, as it is under the systemd unit,
 and it does not know ``sslrootcert=system``.
 """
 
@@ -29,7 +29,7 @@ class _Context(ssl.SSLContext):
 
 
 def ssl_mode(parameters: Mapping[str, str], tls: TlsFiles) -> str:
-    """Raises :class:`UnusableUrl` if the mode would bypass something else that was asked for."""
+    """The effective ``sslmode``. Raises :class:`UnusableUrl` if it is too weak for the other TLS settings."""
     system = tls.ca_file is None and parameters.get("sslrootcert") == "system"
     default = "verify-full" if system or tls.ca_file else "require" if tls.cert_file else "prefer"
     mode = parameters.get("sslmode", default)
@@ -94,7 +94,7 @@ def _version(name: str) -> ssl.TLSVersion:
 
 
 def _in_home(name: str) -> str:
-    """The path of one of libpq's default files. Empty if it is missing, or its directory is closed."""
+    """The path of one of libpq's default files. Empty if it is missing, or its directory is unreadable."""
     path = os.path.expanduser(f"~/.postgresql/{name}")
     return path if os.path.isfile(path) else ""
 

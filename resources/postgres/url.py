@@ -1,7 +1,8 @@
 """Reads a PostgreSQL URL as libpq does (manual, Connection Strings and Parameter Key Words).
 
-asyncpg knows only some of libpq's parameters, and sends the others to the server as settings. Here each one is
-applied, has no effect that matters, or is refused by name. One that protects the connection is never dropped.
+asyncpg knows only some of libpq's parameters, and sends the others to the server as settings. This module applies each
+parameter, ignores it if it makes no difference, or refuses it by name. It never ignores a parameter that protects the
+connection.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ _HOST_AND_PORT = re.compile(r"(?:\[([^\]]*)\]|([^:/]*))(?::([0-9]*))?")
 
 
 class UnusableUrl(Exception):
-    """The message continues "the url". It quotes no value, since a mistyped URL may have a password anywhere."""
+    """The message is worded to follow "the url". It quotes no value, since any part may be a misplaced password."""
 
 
 class Host(NamedTuple):
@@ -102,7 +103,7 @@ def with_defaults(given: Mapping[str, str]) -> dict[str, str]:
 
 
 def server_settings(parameters: Mapping[str, str]) -> dict[str, str]:
-    """``options``, and what libpq does not know, such as ``search_path``. The server refuses an unknown name."""
+    """The parameters to send to the server: ``options``, and those unknown to libpq, such as ``search_path``."""
     return {name: value for name, value in parameters.items() if not _is_for_client(name)}
 
 

@@ -58,7 +58,7 @@ class Type(NamedTuple):
     scale: int | None = None
     """The decimal places of the numeric column that the parameter is assigned to, if it limits them."""
     cast: bool = False
-    """The SQL casts the parameter to a date or a float, and so asks for what that drops."""
+    """True if the SQL casts the parameter to a date or a float, which permits the loss of precision."""
 
     def throughout(self, **changes: Any) -> Type:
         return self._replace(parts=tuple(part.throughout(**changes) for part in self.parts), **changes)

@@ -22,11 +22,11 @@ __all__ = ["HORIZON_NS", "ClaimHook", "Handler", "PythonEffect", "PythonResource
 class PythonResource(HandlerAdapter):
     """A resource of kind ``python`` (``raft.ports.Resource``).
 
-    Async handlers run on the effects loop, plain ones on this resource's own ``concurrency``
-    threads. Each call carries one attempt, so that a slow one holds up nothing but its lane.
+    Async handlers run on the effects loop, plain ones on this resource's own ``concurrency`` threads. Each call carries
+    one attempt, so a slow attempt delays only its lane.
 
-    Without the ``claim`` hook, the target first sees a token with the first effect. With it (``fenced`` only),
-    the target sees the token beforehand, so an operation it has not applied can no longer arrive.
+    Without the ``claim`` hook, the target first sees a new token with the first effect. With the hook (``fenced``
+    only), the target sees the token beforehand, so a deposed leader's attempt can no longer be applied.
     """
 
     kind = "python"
@@ -77,7 +77,8 @@ class PythonResource(HandlerAdapter):
     async def revoke(self, token: FencingToken) -> None:
         """The leader of ``token`` was deposed: cancel its async handlers, which its successor will repeat.
 
-        Those of a naked resource finish: nobody repeats them, so cancelling would leave the effect half done.
+        Handlers of a naked resource are left to finish. They are never repeated, so cancelling would leave the effect
+        half done.
         """
         await super().revoke(token)
         if self.guarantee is not Guarantee.NAKED:

@@ -76,7 +76,7 @@ class Call:
     def _enter(function: Callable[..., Any], *arguments: Any) -> Any:
         try:
             return function(*arguments)
-        except BaseException as error:  # Here, since a future cannot carry StopIteration or CancelledError.
+        except BaseException as error:  # convert it here, since a future cannot carry StopIteration or CancelledError
             _reraise(error)
 
 
@@ -88,13 +88,14 @@ async def _guarded(work: Any) -> Any:
     except BaseException as error:
         cancelled = isinstance(error, asyncio.CancelledError) and task.cancelling()
         if cancelled or asyncio.current_task(task.get_loop()) is not task:
-            raise  # Not the function's doing: this task is being cancelled or garbage-collected.
+            raise  # this task is being cancelled or garbage-collected
         _reraise(error)
 
 
 def _reraise(error: BaseException) -> None:
     if isinstance(error, Retryable | Permanent | FenceError):
-        error.message = printable(getattr(error, "message", error))  # As in `raise Permanent(caught)`.
+        # The message may be an exception, as in `raise Permanent(caught)`.
+        error.message = printable(getattr(error, "message", error))
         raise error
     raise HandlerCrashed(f"{type(error).__name__}: {printable(error)}") from error
 

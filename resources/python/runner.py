@@ -37,7 +37,7 @@ ClaimHook = Callable[[ClaimContext], Any]
 ``DuplicateGeneration`` or ``WrongCluster``. Its result is ignored."""
 
 OVERRUN_POLL_S = 0.02
-"""Polled, since callbacks cannot be taken off the future of a thread that hangs for good."""
+"""How often a running handler is polled. A callback would leak for each retry if its thread hangs forever."""
 
 OVERRUNS_KEPT = 1024
 
@@ -89,7 +89,10 @@ class HandlerRunner:
         self._on_threads: dict[str, Future[Any]] = {}
         """Plain handlers that have not returned, by operation id. They may outlive their attempt."""
         self._overruns: dict[tuple[str, str, int], Future[Any]] = {}
-        """Those that did, by cluster, operation id and log index. The next attempt takes the result."""
+        """Plain handlers that outlived their attempt, by cluster, operation id and log index.
+
+        The next attempt takes their result.
+        """
 
     def load(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
@@ -148,7 +151,8 @@ class HandlerRunner:
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
         """The outcome if an earlier call decides this attempt; None if the handler is to be called.
 
-        A thread cannot be stopped, so an attempt waits for its predecessor's instead of running beside it.
+        A thread cannot be stopped. If the handler of an earlier attempt is still running, this one waits for it, so
+        that the two never run at the same time.
         """
         deadline = time.monotonic() + timeout_s
         while attempt.operation_id in self._on_threads:

@@ -164,7 +164,11 @@ class RedisResource(LedgerAdapter):
     # -- the script --------------------------------------------------------------------------------
 
     def _encode(self, attempt: Attempt) -> list[Any]:
-        """An attempt in the script's format. Its own error goes along, since fence and deduplication come first."""
+        """Encode an attempt for the script.
+
+        An attempt that cannot be executed is sent with its error, because the fence check and deduplication take
+        precedence over that error.
+        """
         commands: list[list[bytes]] = []
         status, error = b"", ""
         template = self._templates.get(attempt.effect)

@@ -234,7 +234,7 @@ def _fields(info: bytes) -> dict[str, str]:
 
 
 def _is_replicated(info: dict[str, str]) -> bool:
-    """A replica that is cut off is the most likely to be promoted. The server keeps a backlog for it for a while."""
+    """Whether the server has replicas, or a backlog for a disconnected one, which a failover may well promote."""
     return info.get("connected_slaves", "0") != "0" or info.get("repl_backlog_active") == "1"
 
 

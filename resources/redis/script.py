@@ -64,7 +64,7 @@ _HASH_WRITES = ("HSET", "HSETNX", "HINCRBY", "HINCRBYFLOAT")
 
 
 def undo_commands(command: str) -> tuple[str, ...]:
-    """What the script's ``note`` calls to undo ``command``, with arguments that change nothing on a missing key."""
+    """The commands that the script needs to undo ``command``, with arguments that are harmless on a missing key."""
     if command in READS:
         return ()
     if command in _HASH_WRITES:
@@ -272,7 +272,7 @@ QUERY = """
 local stored = redis.call('HMGET', KEYS[1], 'cluster', 'token', 'holder', 'partial:' .. ARGV[1])
 return {stored[1] or '', stored[2] or '', stored[3] or '', stored[4] or '', redis.call('HGET', KEYS[2], ARGV[1]) or ''}
 """
-"""Atomically reads the fence, whether an operation is partly applied, and its record."""
+"""Atomically reads the fence, whether a command is partly applied, and its record."""
 
 RECORD_DIGEST, RECORD_RESULT = 1, 9
-"""Positions in an operation's record."""
+"""Field positions in a command's record."""

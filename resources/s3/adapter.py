@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 FORMAT = 1
 RECORD_BYTES = 300
-"""The approximate size of an operation's record."""
+"""The approximate size of a command's record."""
 
 _log = get_logger(__name__)
 
@@ -47,7 +47,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
     """With ``revision`` it makes every body unique, so no ETag repeats."""
     ledger: Any
     values: dict[str, msgspec.Raw]
-    """Not decoded, so that no command changes or trips over a value that it does not use."""
+    """Kept as raw JSON, so that a command neither alters nor fails on a value that it does not use."""
 
 
 class S3Resource(BoundedAdapter):

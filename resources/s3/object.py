@@ -124,7 +124,10 @@ class S3Object:
         return {"If-Match": etag.strip('"') if self._bare_etags else etag}
 
     async def _probe_missing(self) -> None:
-        """Detects minio/minio#21526. Those releases also have #21603, which no probe can provoke."""
+        """Detect MinIO releases that ignore If-Match on a missing object (minio/minio#21526).
+
+        Those releases also ignore conditions while they lack read quorum (#21603), which cannot be probed directly.
+        """
         beside = f".probe-{secrets.token_hex(8)}"
         reply = await self._send("PUT", _PROBE, self._if_match(NO_SUCH_ETAG), beside)
         if reply.status == 429 or reply.status >= 500:
@@ -160,7 +163,7 @@ class S3Object:
         if reply.status == 404 and _code(reply) in ("NoSuchKey", ""):
             return Versioned(None, "")
         if reply.status == 403 and _code(reply) == "AccessDenied":
-            # Never taken for a missing object: it may as well exist, with a fence in it.
+            # A 403 must not be taken for a missing object, because the object may exist and hold a fence.
             raise self._unavailable(
                 reply, "; grant s3:GetObject and s3:ListBucket (without it a missing object is 403)"
             )
@@ -186,7 +189,7 @@ class S3Object:
         raise self._unavailable(reply)
 
     async def _send(self, method: str, data: bytes, headers: dict[str, str], beside: str = "") -> Reply:
-        """Waits out a 429, which is no outage: Cloudflare R2 allows one write per second to a key."""
+        """Send a request, and retry after a 429. Throttling is normal: Cloudflare R2 allows one write per second."""
         for _ in range(THROTTLED_TRIES - 1):
             reply = await self._send_once(method, data, headers, beside)
             if reply.status != 429:

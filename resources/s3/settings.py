@@ -83,7 +83,7 @@ class Settings(BoundedLedgerSettings, TlsSettings):
             return self.secret(environment, self.session_token_env)
         if self.session_token_env:
             return environment.get(self.session_token_env, "")
-        # A store with keys of its own must not be sent the token of this machine's session at Amazon. Amazon's
-        # temporary access keys begin with ASIA, and never work without a token.
+        # Send AWS_SESSION_TOKEN only with the access key that it belongs to, so that it does not leak to another store.
+        # Amazon's temporary access keys begin with ASIA, and never work without a token.
         belongs = access_key == environment.get("AWS_ACCESS_KEY_ID") or access_key.startswith("ASIA")
         return environment.get("AWS_SESSION_TOKEN", "") if belongs else ""

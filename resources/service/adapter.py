@@ -37,7 +37,7 @@ GRACE_S = 1.5
 """Added to a call's timeout, so that the worker's own report of the timeout arrives first."""
 
 _SPARE_CONNECTIONS = 4
-"""For claims, queries and descriptions, which do not count towards ``concurrency``."""
+"""Extra connections for claims, queries and descriptions, which do not count towards ``concurrency``."""
 _CHECK_SERVICE = "check that the workers run, that url leads to them, and that they have the secret; commands wait"
 _REPLIES = msgspec.json.Decoder(Reply)
 _log = get_logger(__name__)
@@ -153,8 +153,8 @@ class ServiceResource(HandlerAdapter):
         if attempt.effect not in self.effects:
             return unknown_effect(attempt)
         if not self._answering:
-            # A balancer without workers answers every call with an error, and each would be an unknown outcome.
-            # A harmless call finds that out, and the commands wait instead.
+            # A load balancer without workers answers every call with an error, which would give each attempt an unknown
+            # outcome. So first make a call that has no effect. If it fails, the commands wait.
             await self._describe(token, holder)
         return await super()._attempt(token, holder, attempt)
 
@@ -252,7 +252,7 @@ class ServiceResource(HandlerAdapter):
 
 
 def _reply_to(call_id: str, status: int, body: bytes) -> Reply:
-    """The HTTP status proves nothing: a balancer may send any, before or after it has passed the call on."""
+    """Decode a worker's reply. The HTTP status is ignored, because a load balancer may have produced it."""
     try:
         reply = _REPLIES.decode(body)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:

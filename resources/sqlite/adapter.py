@@ -187,7 +187,7 @@ class SqliteResource(LedgerAdapter):
         return report
 
     def _stored_fence(self, connection: sqlite3.Connection) -> tuple[StoredFence | None, int]:
-        """The fence, and the sequence number of the file's newest operation."""
+        """The fence, and the sequence number of the file's newest record."""
         return fence_in(self.name, connection.execute(tables.READ_FENCE, (self.name,)).fetchone())
 
     def _claim(self, token: FencingToken, holder: str) -> Fence | None:
@@ -212,14 +212,14 @@ class SqliteResource(LedgerAdapter):
         return singly.outcomes
 
     def _think(self, attempts: Sequence[Attempt]) -> None:
-        """The declared pause, before the transaction: a frozen holder must not hold the write lock."""
+        """Sleep for the effect's ``think`` time. This is done before the transaction, so that no lock is held."""
         effects = self._effects.keys() & {attempt.effect for attempt in attempts}
         pause_ns = max((self._effects[effect].think_ns for effect in effects), default=0)
         if pause_ns:
             self._pause(pause_ns / 1e9)
 
     def _settle(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        """Repeat the transaction until it commits. Each careful round that does not has decided an attempt."""
+        """Repeat the transaction until it commits. This ends, since each aborted careful round decides an attempt."""
         batch = Batch(attempts, self._statements, self._statement_ns)
         while True:
             try:
@@ -261,7 +261,7 @@ class SqliteResource(LedgerAdapter):
     def _fenced(
         self, token: FencingToken, holder: str, attempts: Sequence[Attempt] = (), *, claiming: bool = False
     ) -> Iterator[tuple[sqlite3.Connection, StoredFence | None, int]]:
-        """A transaction that has passed the fence, with the fence and the newest operation that it found."""
+        """Begin a transaction and pass the fence. Yields it with the stored fence and the newest sequence number."""
         with refusable(self.name, token, len(attempts)) as refusal, self._connection.transaction() as connection:
             if not claiming:
                 self._check_claimed()

@@ -35,15 +35,16 @@ _DEFINITE = (
     UnicodeError,
     NotBindable,
 )
-"""This attempt failed by itself, and would fail again."""
+"""Errors that the attempt itself caused, and would cause again."""
 _ONE_ROW = b'{"rows":1}'
 
 
 class Batch:
     """Executes attempts in order.
 
-    With ``careful`` each has a savepoint and fails alone. Savepoints are slow and failures rare, so the first round has
-    none, and a failure raises :class:`Again`. That round also merges consecutive plain inserts into one statement.
+    Savepoints are slow and failures are rare, so the first round uses none and merges consecutive plain inserts into
+    one statement. Any failure raises :class:`Again`. The batch is then repeated with ``careful``, where each attempt
+    has its own savepoint and fails alone.
     """
 
     def __init__(self, attempts: Sequence[Attempt], statements: Mapping[str, Statement], statement_ns: int) -> None:
@@ -73,7 +74,7 @@ class Batch:
             connection.set_progress_handler(None, 0)
 
     def _is_overdue(self) -> bool:
-        """A statement's clock starts at its first check, so quick statements never read it."""
+        """Whether the statement has timed out. Timing starts at the first check, so quick ones never read the clock."""
         now_ns = time.monotonic_ns()
         self._deadline_ns = self._deadline_ns or now_ns + self._statement_ns
         return now_ns > self._deadline_ns

@@ -161,8 +161,8 @@ class SqliteConnection:
     def transaction(self, *, write: bool = True) -> Iterator[sqlite3.Connection]:
         """``BEGIN IMMEDIATE`` … ``COMMIT``; rolled back on any error. Without ``write`` it reads a snapshot.
 
-        Raises :class:`ResourceUnavailable`, with outcome ``retry`` where certainly nothing was
-        applied and ``unknown`` where the commit itself failed, and :class:`BatchRefused`.
+        Raises :class:`BatchRefused` or :class:`ResourceUnavailable`. The outcome of the latter is ``retry`` if
+        certainly nothing was applied, and ``unknown`` if the commit itself failed.
         """
         connection = self.open(create=False)
         what, committing = "cannot get the write lock" if write else "cannot be read", False

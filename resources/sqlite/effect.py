@@ -27,7 +27,7 @@ _WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLIT
 _WRITTEN = "fencepost_written"
 _END = re.compile(r";(?:\s|;|--[^\n'\"]*+)*\Z")
 _PARAMETERS = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/|(:\w+(?:\.\w+)+)""", re.DOTALL)
-"""Matches a dotted parameter, in its group, and whatever could hide one."""
+"""Group 1 matches a dotted parameter. The other alternatives skip strings, quoted names and comments."""
 _DOT = "\N{MODIFIER LETTER GLOTTAL STOP}"
 """Stands for the dots in a parameter's name, where SQLite accepts only letters."""
 _ROWS = [b'{"rows":%d}' % count for count in range(16)]
@@ -74,13 +74,13 @@ class Statement:
     def check(self, connection: sqlite3.Connection) -> None:
         """Compile the statement without running it.
 
-        Raises :class:`ConfigurationError` if it can never work, :class:`TableMissing` if what it
-        names does not exist yet: a table may be created later, and until then commands wait.
+        Raises :class:`ConfigurationError` if it can never work, and :class:`TableMissing` if it names a table or column
+        that does not exist yet. Commands then wait until it is created.
         """
         self._names = None
         first = _FIRST_WORD.match(self.sql)
         if first is None or first[1].upper() not in _STATEMENTS:
-            # Anything else could end the transaction that fence, dedupe and effect share.
+            # Any other statement could end the transaction that the effect shares with the fence check.
             raise self._error(f"it must be one statement that starts with {', '.join(_STATEMENTS)}")
         names = _Names()
         authorizer = _Authorizer()
@@ -98,7 +98,8 @@ class Statement:
         self._names = list(names)
         self._fields = [name.replace(_DOT, ".") for name in names]
         self.tables = frozenset(authorizer.written)
-        # Foreign keys are checked at the end of a statement, where a later attempt's row could satisfy them.
+        # Do not merge inserts if foreign keys are on. They are checked at the end of a statement, so a later attempt's
+        # row could satisfy an earlier attempt's key.
         (foreign_keys,) = connection.execute("PRAGMA foreign_keys").fetchone()
         self.multi = None if foreign_keys else plain_insert(self.sql, self._names)
         self._showing_rows = ""

@@ -119,7 +119,7 @@ class Guard:
         self.report(connection, tables)
 
     def _trigger(self, table: str, verb: str) -> str:
-        """BEFORE, so that a refused write fires no AFTER triggers."""
+        """The SQL for a guard trigger. It fires BEFORE, so that a refused write fires no AFTER triggers."""
         name = f"{GUARD_PREFIX}{verb.lower()}_{self._resource}_{table}"
         where = f"resource = {_text(self._resource)}"
         message = _text(f"{MESSAGE}: resource {self._resource} enforces its fence")

@@ -1,6 +1,7 @@
 """Inserts many rows with few statements.
 
-sqlite3 releases the GIL at every statement and then waits for the node's loop, so one per row is slow on a busy node.
+sqlite3 releases the GIL at every statement and must then win it back from the node's loop, so one statement per row is
+slow on a busy node.
 """
 
 from __future__ import annotations
@@ -37,7 +38,11 @@ class MultiInsert:
 
 
 def plain_insert(sql: str, names: list[str]) -> MultiInsert | None:
-    """None unless ``sql`` inserts one row of constants and of ``names``, once each. An expression could read rows."""
+    """The multi-row form of ``sql``, or None if merging could change its result.
+
+    Only an insert of one row of constants and parameters, each used once, is merged. An expression could read earlier
+    rows.
+    """
     found = _PLAIN.fullmatch(sql)
     if found is None or _PARAMETER.findall(found[2]) != names:
         return None

@@ -17,7 +17,7 @@ SCHEMA = (
         term INTEGER NOT NULL,
         holder TEXT NOT NULL
     ) WITHOUT ROWID""",
-    # Every claim, so that an audit can tell which token was current for each operation.
+    # Every claim, so that an audit can tell which token was current for each command.
     """CREATE TABLE IF NOT EXISTS fencepost_claims (
         sequence INTEGER PRIMARY KEY,
         resource TEXT NOT NULL,
@@ -43,7 +43,7 @@ SCHEMA = (
         result BLOB NOT NULL,
         applied_ns INTEGER NOT NULL
     )""",
-    # Second line of defence: even a dedupe look-up that fails cannot let one operation in twice.
+    # A second line of defence: the unique index rejects a repeated operation id even if the lookup missed it.
     """CREATE UNIQUE INDEX IF NOT EXISTS fencepost_operations_by_id
         ON fencepost_operations (operation_id, resource)""",
     # Each lane's position. Indexes are comparable only within one incarnation.
@@ -84,7 +84,8 @@ WRITE_FENCE = """INSERT INTO fencepost_fence (resource, cluster, incarnation, te
 WRITE_CLAIM = """INSERT INTO fencepost_claims (resource, incarnation, term, holder, accepted_before, claimed_ns)
     VALUES (?, ?, ?, ?, (SELECT ifnull(max(accepted), 0) FROM fencepost_operations), ?)"""
 RELEASE = (
-    # The newest row stays, under no resource: the file's other resources rely on sequence numbers that only rise.
+    # The newest row is kept, with its resource blanked. Deleting it would let SQLite reuse its rowid, and the file's
+    # other resources rely on sequence numbers that only rise.
     f"""UPDATE fencepost_operations SET resource = '', operation_id = accepted, result = x''
         WHERE resource = ? AND accepted = ({READ_NEWEST})""",
     *(

@@ -73,7 +73,8 @@ def check_stored(name: str, value: Any, row: Sequence[Any]) -> None:
     for cell in row:
         if type(cell) is int and type(value) is float:
             continue  # Affinity turns a float into an integer only if that is exact.
-        # Rounding changes the type, and a conversion between INTEGER and a string of digits is exact.
+        # Skip cells that cannot be a rounded copy: rounding changes the type, and converting between INTEGER and a
+        # string of digits is exact.
         if type(cell) is type(value) or ({type(cell), type(value)} == {str, int} and str(value).isdigit()):
             continue
         if (type(cell) is float or _NUMBER.fullmatch(str(cell))) and math.isclose(float(cell), exact, rel_tol=1e-14):
