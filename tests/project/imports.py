@@ -50,7 +50,7 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 ROOMS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
     *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
-    *("raft.times", "raft.metadata", "raft.tracing"),
+    *("raft.times", "raft.metadata", "raft.tracing", "raft.settings"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
@@ -59,6 +59,7 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.times": frozenset({"raft.core"}),
     "raft.metadata": frozenset({"raft.core"}),
     "raft.tracing": frozenset(),
+    "raft.settings": frozenset({"raft.core"}),
     "raft.handlers": frozenset({"raft.core"}),
     "raft.principal": frozenset({"raft.core"}),
     "raft.measures": frozenset(),
@@ -136,15 +137,13 @@ def _complaint_inside(found: Import, room: str) -> str | None:
         return None if theirs in (ours, "common", "") else f"only the registry may load the kind {theirs}"
     if target == room or (target in ("raft.values", "raft.metadata") and room != "raft.core"):
         return None
-    if target in ("raft.fsync", "raft.logs", "raft.times", "raft.tracing") and room not in (
+    if target in ("raft.fsync", "raft.logs", "raft.settings", "raft.times", "raft.tracing") and room not in (
         "raft.core",
         "raft.outbox",
         "raft.values",
     ):
         return None
-    if found.importer == "transport.client.backup" and found.imported.startswith("storage.backup_"):
-        return None
-    if found.importer == "transport.client.settings" and found.imported.startswith("resources.common.settings."):
+    if found.importer == "transport.client.backup" and found.imported.startswith("storage.backup."):
         return None
     if target not in MAY_IMPORT[room]:
         return f"{room} may not import {target}"

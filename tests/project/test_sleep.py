@@ -20,7 +20,7 @@ ALLOWED: dict[str, str] = {
     "tests/end_to_end/test_incident.py::orders": "customers order at a steady pace; nobody waits by it",
     "tests/end_to_end/test_incident.py::phase_passes": "the time over which the provider counts requests",
     "tests/examples/test_shop_faults.py::operator": "an operator looks at a steady pace; nobody waits by it",
-    "tests/raft/node/gated_resource.py::_travel": "the resource of the test is as slow as the test says; nobody waits by it",
+    "tests/raft/node/gated_resource.py::_travel": "the fake resource's latency, on virtual time",
     "tests/servers/http_api_program.py::act": "polls for the file with which a test releases a held request",
     "tests/runtime/embedding/test_backup.py::snapshot": "a state machine that blocks its node is what is tested",
     "tests/runtime/embedding/test_members.py::main": "on virtual time, until a leader gives up on a removed node",

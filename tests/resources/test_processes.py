@@ -31,7 +31,7 @@ CHILD = Path(__file__).with_name("child.py")
 class Leader:
     def __init__(self, path: Path, term: int, mode: str, first: int = 1, last: int = 10) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, str(CHILD), str(path), str(term), f"n{term}", mode, str(first), str(last)],
+            [sys.executable, "-P", str(CHILD), str(path), str(term), f"n{term}", mode, str(first), str(last)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

@@ -41,8 +41,8 @@ def test_a_kind_has_a_page_and_runs_a_contract(kind, tmp_path):
     assert check_definitions(sample)[0] == []
     assert f"({kind}.md)" in (PAGES / "README.md").read_text()
     suites = [
-        f"{path.stem} {name}".lower()
-        for path in (ROOT / "tests" / "resources").glob("test_*.py")
+        f"{path.parent.name} {path.stem} {name}".lower()
+        for path in (ROOT / "tests" / "resources").rglob("test_*.py")
         for name in re.findall(r"^class (Test\w+)\((?:Fenced|Keyed)Contract\)", path.read_text(), re.MULTILINE)
     ]
     assert any(kind in suite for suite in suites)

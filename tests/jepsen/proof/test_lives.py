@@ -16,7 +16,7 @@ from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
 from fencepost.raft.core.options import SECOND
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 BRIEF = Scale(safety_ns=6 * SECOND, quiet_heartbeats=6)
 
 DIGESTS = """

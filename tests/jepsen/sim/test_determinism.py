@@ -14,7 +14,7 @@ from .watching import SECOND, begun
 
 pytestmark = pytest.mark.endure
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:

@@ -25,7 +25,7 @@ from ...servers.cutting import way_to
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running
 from ...waiting import eventually, eventually_async
-from ..child_postgres import SCHEMA, SQL, attempt_at
+from .child import SCHEMA, SQL, attempt_at
 from ..server_subjects import MS, PostgresSubject
 from ..subjects import attempt, token
 
@@ -33,8 +33,8 @@ __all__ = ["postgres", "postgres_server"]
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
-SOURCES = Path(__file__).resolve().parents[2] / "src"
-CHILD = Path(__file__).with_name("child_postgres.py")
+SOURCES = Path(__file__).resolve().parents[3] / "src"
+CHILD = Path(__file__).with_name("child.py")
 
 
 @pytest.fixture(scope="module")

@@ -220,7 +220,7 @@ def test_another_process_is_kept_out_and_named(tmp_path: Path) -> None:
         f"directory = DataDirectory.open({str(root)!r}, cluster_id='c1', node_id='n1', voters=('n1',))\n"
         "sys.stderr.write('open\\n'); sys.stderr.flush(); sys.stdin.read()\n"
     )
-    source = Path(__file__).parents[2] / "src"
+    source = Path(__file__).parents[3] / "src"
     with subprocess.Popen(
         [sys.executable, "-c", program],
         stdin=subprocess.PIPE,
