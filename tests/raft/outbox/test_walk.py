@@ -21,9 +21,16 @@ from .walk_helpers import STEPS, Walk
 SEEDS = range(30)
 
 
+def new_walk(seed: int) -> Walk:
+    """Odd seeds run at feature level 3, where commands are archived and failed ones can be redriven."""
+    walk = Walk(seed)
+    walk.machine.level_raised(3 if seed % 2 else 1, 0)
+    return walk
+
+
 @pytest.mark.parametrize("seed", [*SEEDS[:8], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[8:])])
 def test_invariants_hold_after_every_entry(seed: int) -> None:
-    walk = Walk(seed)
+    walk = new_walk(seed)
     for _ in range(STEPS):
         walk.step()
 
@@ -33,7 +40,7 @@ def test_the_walks_reach_every_state_and_every_arrow() -> None:
     states: set[str] = set()
     arrows: set[tuple[str, str]] = set()
     for seed in range(120):
-        walk = Walk(seed)
+        walk = new_walk(seed)
         for number in range(STEPS):
             walk.step(checked=False)
             if number % 10:
@@ -50,10 +57,10 @@ def test_the_walks_reach_every_state_and_every_arrow() -> None:
 
 @pytest.mark.parametrize("seed", SEEDS[:10])
 def test_replicas_that_apply_the_same_log_have_the_same_state(seed: int) -> None:
-    walk = Walk(seed)
+    walk = new_walk(seed)
     for _ in range(STEPS):
         walk.step(checked=False)
-    replica = OutboxMachine()
+    replica = new_walk(seed).machine
     for entry in walk.entries:
         replica.apply(entry)
     assert replica.state_hash() == walk.machine.state_hash()
@@ -62,11 +69,11 @@ def test_replicas_that_apply_the_same_log_have_the_same_state(seed: int) -> None
 @pytest.mark.parametrize("seed", SEEDS[:10])
 def test_a_snapshot_at_any_index_continues_to_the_same_state(seed: int) -> None:
     """S33: dedupe, counts, tokens and time are part of it; nothing else is needed to go on."""
-    walk = Walk(seed)
+    walk = new_walk(seed)
     for _ in range(STEPS):
         walk.step(checked=False)
     cut = random.Random(seed).randrange(STEPS)
-    first = OutboxMachine()
+    first = new_walk(seed).machine
     for entry in walk.entries[:cut]:
         first.apply(entry)
     restored = OutboxMachine()
