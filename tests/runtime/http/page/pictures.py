@@ -8,11 +8,7 @@ from ....end_to_end.support import credit
 from .diagram import frozen_leader
 from .site import chromium, running_site, shows, visit
 
-<<<<<<< Updated upstream
 FOLDER = Path("docs/pictures")
-=======
-FOLDER = Path(__file__).parents[4] / "docs" / "pictures"
->>>>>>> Stashed changes
 
 
 async def stage_incident(site, page):
