@@ -46,6 +46,7 @@ fix: $(VENV)/dev.stamp
 	$(PY) -m ruff check --no-cache --fix .
 	$(PY) -m ruff format --no-cache .
 	$(PY) -m tests.project.reference
+	$(PY) -m tests.project.tables
 
 prove: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.proof prove --trials 1 --workers 2 --out build/prove.json $(ARGS)

@@ -8,6 +8,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from .nodes import LEDGER, Cluster, unused_address
 from .running import error_of, run, run_json
 
@@ -53,6 +55,7 @@ def test_a_leader_that_is_stopping_is_not_ready(tmp_path: Path) -> None:
         assert waited.exit_code == 8
 
 
+@pytest.mark.requirement(66)
 def test_ready_needs_the_required_resources_only(tmp_path: Path) -> None:
     broken = LEDGER.replace("ledger.db", "missing/ledger.db")
     optional = broken.replace("resources.ledger", "resources.extra") + "required = false\n"

@@ -132,7 +132,8 @@ def test_cluster_init_names_each_bad_node(tmp_path: Path) -> None:
     assert not (tmp_path / "c").exists()
 
 
-def test_check_config_knows_whose_directory_it_is_s57(tmp_path: Path) -> None:
+@pytest.mark.scenario("S57")
+def test_check_config_knows_whose_directory_it_is(tmp_path: Path) -> None:
     """S57: the file names a directory that another node has made. Said before anything is started."""
     path = tmp_path / "n1.toml"
     path.write_text(GOOD)

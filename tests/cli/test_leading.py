@@ -81,6 +81,7 @@ def scope(name):
     return run_json("scope", "show", name)[1]
 
 
+@pytest.mark.requirement(111)
 def test_lock_passes_streams_token_and_exit_code_and_ends_what_is_left(launch, node):
     show = "from fencepost.guards import *; t = environment_token(); print(t.cluster, t.scope, t)"
     process = launch("lock a/é --linger 100ms", f"{FOREVER} & {sys.executable} -c '{show}'; cat; exit 42")
@@ -165,6 +166,7 @@ def test_list_reads_all_pages_and_a_dry_run_resigns_nobody(node, monkeypatch):
         assert [(each["scope"], each["state"]) for each in items] == [("p/1", "held"), ("p/2", "held")]
 
 
+@pytest.mark.requirement(94)
 def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended(launch):
     holder = launch("lock d --ttl 5s", f"timeout 120 {STUBBORN}")  # timeout starts another process group.
     pid, token = words(holder)

@@ -68,7 +68,8 @@ def test_a_wildcard_address_is_not_handed_out(trio, tmp_path):
     assert load(tmp_path / "n4.toml").peers == {}
 
 
-def test_the_peers_are_those_of_the_cluster_and_not_of_the_file_s57(trio: Cluster, tmp_path: Path) -> None:
+@pytest.mark.scenario("S57")
+def test_the_peers_are_those_of_the_cluster_and_not_of_the_file(trio: Cluster, tmp_path: Path) -> None:
     like(tmp_path, GOOD.replace("n3 =", "n9 =") + SHARED)
     _, body = run_json(*config(trio, tmp_path, "--client", "127.0.0.1:8000"))
     assert (body["kind"], body["node"], body["file"]) == ("MemberConfig", "n4", str(tmp_path / "n4.toml"))

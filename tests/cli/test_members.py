@@ -115,7 +115,8 @@ def test_add_makes_a_learner_first_and_then_a_voter(own: Cluster) -> None:
     assert 50 < added["timeout_s"] < 60, "the node answers before the client gives up"
 
 
-def test_a_node_that_does_not_start_stays_a_learner_and_that_is_said_s28(own: Cluster) -> None:
+@pytest.mark.scenario("S28")
+def test_a_node_that_does_not_start_stays_a_learner_and_that_is_said(own: Cluster) -> None:
     own.tap.node_timeouts_s["member.promote"] = 0.05
     result = run(*at(own, "member", "add", "n4", own.peers["n4"], "-o", "json"))
     error = error_of(result)

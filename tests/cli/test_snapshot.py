@@ -182,6 +182,7 @@ def test_every_node_of_a_restored_cluster_ends_alike(backup: Path, folder: Path)
         assert (made.identity.cluster_id, made.identity.voters) == ("c1", ("n1", "n9"))
 
 
+@pytest.mark.scenario("S56")
 def test_a_restore_over_something_is_refused(backup: Path, folder: Path) -> None:
     for where in ("n1", "."):
         result = run("snapshot", "restore", "b.snapshot", where, "--node", "n1", "-o", "json")

@@ -23,6 +23,7 @@ from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
 from .running import error_of, run, run_json, start
 
 
+@pytest.mark.requirement(94)
 def test_the_table_and_the_json(trio: Cluster) -> None:
     result = run("status", "--endpoints", trio.endpoints)
     assert result.exit_code == 0
@@ -239,7 +240,8 @@ def test_nodes_that_want_to_remember_for_different_times_are_a_warning(node: Mak
     ]
 
 
-def test_nodes_that_wait_for_different_times_are_a_warning_s49(node: MakeStatus) -> None:
+@pytest.mark.scenario("S49")
+def test_nodes_that_wait_for_different_times_are_a_warning(node: MakeStatus) -> None:
     def waits(name: str, election_timeout_ms: int) -> Status:
         timing = {"heartbeat_ns": 100_000_000, "election_timeout_ns": election_timeout_ms * 1_000_000}
         return node(name, "follower", 7, "n1", timing=timing)
@@ -251,6 +253,7 @@ def test_nodes_that_wait_for_different_times_are_a_warning_s49(node: MakeStatus)
     ]
 
 
+@pytest.mark.scenario("S30")
 def test_an_unconfirmed_leader_is_labelled(trio: Cluster) -> None:
     """Its followers are cut off and its lease has run out, but it has not stepped down yet."""
     trio.tap.frozen |= {"n1", "n3"}
@@ -309,6 +312,7 @@ def test_wait_for_applied_waits_for_a_learner_but_not_for_a_removed_node(tmp_pat
         assert run_json(*wait)[1]["found"] == f"applied n1:{removed['index']}"
 
 
+@pytest.mark.requirement(65, 66)
 def test_wait_says_what_keeps_a_resource_from_being_active_and_sees_it_end(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions=LEDGER.replace("ledger.db", "later/ledger.db")) as cluster:
         wait = ("wait", "--for", "ready", "--endpoints", cluster.endpoints)

@@ -48,8 +48,9 @@ async def _state(cluster: LocalCluster, node: str, name: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.scenario("S50")
 @pytest.mark.endure
-async def test_killed_around_the_external_call_s50(make_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
+async def test_killed_around_the_external_call(make_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
     """Before: it was never called. Inside: the database rolls back. After: it is done, but not in the log."""
     cluster = make_cluster(command=node_command(STOP_ONCE.format(folder=str(tmp_path))))
     cluster.start()
@@ -92,8 +93,10 @@ async def test_killed_around_the_external_call_s50(make_cluster: Callable[..., L
         assert (victim.attempt, victim.lost, victim.failures) == (2, 1, 0), point
 
 
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(1, 31, 78, 115, 121)
 @pytest.mark.endure
-async def test_a_frozen_leaders_late_write_is_refused_s47(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_a_frozen_leaders_late_write_is_refused(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
     leader = await cluster.ready()

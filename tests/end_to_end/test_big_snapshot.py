@@ -64,8 +64,10 @@ class Heartbeats:
             await asyncio.sleep(HEARTBEAT_S / 10)
 
 
+@pytest.mark.scenario("S36")
+@pytest.mark.requirement(90)
 @pytest.mark.endure
-async def test_a_large_snapshot_costs_no_heartbeat_s36(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_a_large_snapshot_costs_no_heartbeat(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(definitions=LARGE + LEDGER)
     cluster.start()
     first = await cluster.ready()

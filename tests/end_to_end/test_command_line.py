@@ -76,8 +76,10 @@ def _stored(folder: Path) -> int:
         return 0
 
 
+@pytest.mark.scenario("S50", "S52")
+@pytest.mark.requirement(105)
 @pytest.mark.endure
-async def test_three_shells_and_a_file_of_webhooks_s50_s52(tmp_path: Path, data_folder: Path) -> None:
+async def test_three_shells_and_a_file_of_webhooks(tmp_path: Path, data_folder: Path) -> None:
     source = data_folder / "webhooks.jsonl"
     lines = source.read_bytes().splitlines(keepends=True)
     rows = [json.loads(line) for line in lines]

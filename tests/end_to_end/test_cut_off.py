@@ -52,8 +52,10 @@ class Caller:
         self.ended[command.operation_id] = (result, time.monotonic() - self.began)
 
 
+@pytest.mark.scenario("S30", "S31", "S44")
+@pytest.mark.requirement(9)
 @pytest.mark.endure
-async def test_a_leader_without_followers_answers_no_read_and_leaves_nobody_waiting_s30_s31_s44(
+async def test_a_leader_without_followers_answers_no_read_and_leaves_nobody_waiting(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster()

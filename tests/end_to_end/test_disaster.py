@@ -27,6 +27,8 @@ SHARED = FAST + LEDGER.replace('"ledger.db"', '"../ledger.db"')
 """Two clusters in folders beside each other have one ledger."""
 
 
+@pytest.mark.scenario("S56")
+@pytest.mark.requirement(80, 120)
 async def test_the_old_leader_that_runs_on_after_a_restore_is_refused_at_the_resource(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
@@ -120,7 +122,8 @@ async def test_a_node_goes_on_alone_and_others_join_it_again(make_cluster: Calla
     assert rows == [*(f"before-{number}" for number in range(5)), "after"]
 
 
-async def test_a_second_process_over_a_copy_of_a_directory_is_refused_s57(
+@pytest.mark.scenario("S57")
+async def test_a_second_process_over_a_copy_of_a_directory_is_refused(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     # Patient, for a term that changes shall be due to the copy and not to a busy machine.

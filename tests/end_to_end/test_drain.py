@@ -66,8 +66,10 @@ class Watched(NamedTuple):
         return self._replace(leader=now["node_id"], term=now["term"])
 
 
+@pytest.mark.scenario("S08", "S58")
+@pytest.mark.requirement(3, 67, 72, 75, 77, 108)
 @pytest.mark.endure
-async def test_handed_over_by_command_and_by_a_rolling_restart_under_load_s08_s58(
+async def test_handed_over_by_command_and_by_a_rolling_restart_under_load(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster(definitions=PATIENT + LEDGER)

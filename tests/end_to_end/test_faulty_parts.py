@@ -85,7 +85,8 @@ def plant(cluster: LocalCluster, node: str, fault: str) -> None:
         marker.unlink(missing_ok=True)
 
 
-async def test_a_part_that_raises_takes_the_node_down_s41(make_cluster: Callable[..., LocalCluster]) -> None:
+@pytest.mark.scenario("S41")
+async def test_a_part_that_raises_takes_the_node_down(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(nodes=["n1"], command=node_command(PLANTED + RAISING))
     cluster.start()
     parts = ["apply", "log writer", "dispatcher", "completion of an effect"]
@@ -107,7 +108,8 @@ async def test_a_part_that_raises_takes_the_node_down_s41(make_cluster: Callable
     assert unfinished(found.machine) == []
 
 
-async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: Callable[..., LocalCluster]) -> None:
+@pytest.mark.scenario("S41")
+async def test_a_peer_sender_that_raises_takes_the_node_down(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(command=node_command(PLANTED + RAISING))
     cluster.start()
     leader = (await cluster.ready())["node_id"]
@@ -120,7 +122,8 @@ async def test_a_peer_sender_that_raises_takes_the_node_down_s41(make_cluster: C
     assert [line for line in lines if line["event"] == "node failed" and "planted into peer sender" in line["error"]]
 
 
-async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable[..., LocalCluster]) -> None:
+@pytest.mark.scenario("S41")
+async def test_a_request_that_raises_is_not_swallowed(make_cluster: Callable[..., LocalCluster]) -> None:
     """The node ends, or that connection alone does; the client hears of it within its deadline either way."""
     cluster = make_cluster(nodes=["n1"], command=node_command(PLANTED + RAISING))
     cluster.start()
@@ -141,7 +144,8 @@ async def test_a_request_that_raises_is_not_swallowed_s41(make_cluster: Callable
         assert (await client.submit(credit("during"))).state == "succeeded"
 
 
-async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop_s07_s45(
+@pytest.mark.scenario("S07", "S45")
+async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster(command=node_command(PLANTED + HANGING_DISK))
@@ -170,7 +174,8 @@ async def test_a_hung_disk_costs_the_leadership_and_holds_no_stop_s07_s45(
     assert unfinished(found.machine) == []
 
 
-async def test_a_blocked_loop_costs_the_leadership_and_acts_no_more_s40(
+@pytest.mark.scenario("S40")
+async def test_a_blocked_loop_costs_the_leadership_and_acts_no_more(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster(command=node_command(PLANTED + BLOCKED_LOOP))

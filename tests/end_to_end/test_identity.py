@@ -34,8 +34,9 @@ async def _refused(cluster: LocalCluster, node: str) -> str:
     return cluster.log_path(node).read_text()
 
 
+@pytest.mark.scenario("S56", "S57")
 @pytest.mark.endure
-async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own_s56_s57(make_cluster):
+async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own(make_cluster):
     cluster = make_cluster(nodes=["n1"])
     cluster.start()
     await cluster.ready()
@@ -69,8 +70,9 @@ async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own_s56_s57
         assert _files(owner.data_path(node)) == before
 
 
+@pytest.mark.scenario("S38")
 @pytest.mark.endure
-async def test_another_clusters_node_at_a_peers_address_s38(
+async def test_another_clusters_node_at_a_peers_address(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
     """The address of n3 was given to a node of another cluster. Nothing gets across, in either direction."""
@@ -113,8 +115,9 @@ async def test_another_clusters_node_at_a_peers_address_s38(
         assert all(b"ours" not in entry.data for entry in read_log(theirs.data_path(node)).entries)
 
 
+@pytest.mark.scenario("S39", "S57")
 @pytest.mark.endure
-async def test_a_changed_address_is_accepted_s57(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_a_changed_address_is_accepted(make_cluster: Callable[..., LocalCluster]) -> None:
     """Addresses are configuration; identity is the directory's."""
     cluster = make_cluster()
     cluster.start()

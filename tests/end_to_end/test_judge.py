@@ -212,6 +212,8 @@ def claim_record_lost(evidence: Evidence) -> Evidence:
     return with_resource(evidence, replace(file, ledger=file.ledger._replace(claims=file.ledger.claims[:1])))
 
 
+@pytest.mark.scenario("S50")
+@pytest.mark.requirement(2)
 @pytest.mark.parametrize(
     ("check", "fault"),
     [

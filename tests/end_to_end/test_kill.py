@@ -68,8 +68,10 @@ async def _kill_under_load(cluster: LocalCluster, seed: int, submissions: int, k
     assert max(done.longest_gap_s, committed.longest_gap_s) < GOES_ON_WITHIN_S
 
 
+@pytest.mark.scenario("S05", "S13", "S50")
+@pytest.mark.requirement(108)
 @pytest.mark.endure
-async def test_kill_any_node_during_5000_submissions_s05_s13_s50(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_kill_any_node_during_5000_submissions(make_cluster: Callable[..., LocalCluster]) -> None:
     await _kill_under_load(make_cluster(definitions=LEDGER), seed=1, submissions=5000, kills=6)
 
 
@@ -109,6 +111,7 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
     assert len(acknowledged) > 100
 
 
+@pytest.mark.scenario("S03")
 @pytest.mark.endure
-async def test_all_nodes_killed_and_restarted_with_a_late_third_s03(make_cluster):
+async def test_all_nodes_killed_and_restarted_with_a_late_third(make_cluster):
     await _restart_all(make_cluster(), seed=4, rounds=6)

@@ -97,8 +97,10 @@ def states(shown: dict[str, Any]) -> list[str]:
     return [step["state"] for step in shown["history"]]
 
 
+@pytest.mark.scenario("S50", "S51", "S52")
+@pytest.mark.requirement(131)
 @pytest.mark.endure
-async def test_the_life_of_commands_over_two_dead_leaders_s50_s51_s52(
+async def test_the_life_of_commands_over_two_dead_leaders(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
     (tmp_path / "bank.py").write_text(BANK)

@@ -34,8 +34,9 @@ def logged(cluster: LocalCluster, node: str, event: str) -> list[dict[str, Any]]
     return [line for line in cluster.log_lines(node) if line.get("event") == event]
 
 
+@pytest.mark.scenario("S02", "S20", "S28", "S57")
 @pytest.mark.endure
-async def test_members_come_and_go_under_load_s28_s57(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(definitions=FAST + SMALL + LEDGER)
     cluster.start()
     first = await cluster.ready()
@@ -112,8 +113,9 @@ async def _all_compacted(cluster: LocalCluster) -> None:
     await until(look, within_s=20, what="a log that begins behind a snapshot, everywhere")
 
 
+@pytest.mark.scenario("S21", "S56")
 @pytest.mark.endure
-async def test_a_wiped_node_is_refused_under_its_old_name_and_replaced_under_a_new_one_s21_s56(
+async def test_a_wiped_node_is_refused_under_its_old_name_and_replaced_under_a_new_one(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster()

@@ -70,7 +70,9 @@ async def play(folder, *, commands, seed, prelude="", schedule=SCHEDULE):
     return await run(folder, Settings(commands, seed, rate=150, every_s=OFTEN_S, schedule=schedule, prelude=prelude))
 
 
-async def test_every_command_once_and_in_order_whoever_is_killed_or_frozen_s47_s50_s52(folder: Path) -> None:
+@pytest.mark.scenario("S47", "S50", "S52")
+@pytest.mark.requirement(2, 54)
+async def test_every_command_once_and_in_order_whoever_is_killed_or_frozen(folder: Path) -> None:
     report = (await play(folder, commands=4000, seed=1)).report
     assert report["violated"] == {}
     assert report["kills"] >= 2
@@ -79,6 +81,7 @@ async def test_every_command_once_and_in_order_whoever_is_killed_or_frozen_s47_s
     assert report["repeats_replayed"] == 500
 
 
+@pytest.mark.scenario("S47", "S52")
 @pytest.mark.parametrize(
     ("prelude", "violated"),
     [(NO_FENCE, "F1 token order"), (NO_DEDUPE, "F2 effect once"), (HASTE, "F6 lane order")],

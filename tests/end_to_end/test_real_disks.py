@@ -112,7 +112,8 @@ async def injected(process: int, *faults: str) -> AsyncIterator[None]:
 # -- failing syncs ------------------------------------------------------------------------------------
 
 
-async def test_s12_a_leader_whose_sync_fails_ends_and_another_leads(make_cluster: Callable[..., LocalCluster]) -> None:
+@pytest.mark.scenario("S12")
+async def test_a_leader_whose_sync_fails_ends_and_another_leads(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
     leader = (await cluster.ready())["node_id"]
@@ -137,7 +138,8 @@ async def test_s12_a_leader_whose_sync_fails_ends_and_another_leads(make_cluster
     assert unfinished(found.machine) == []
 
 
-async def test_s12_who_waited_for_the_failed_sync_hears_that_it_is_unknown(
+@pytest.mark.scenario("S12")
+async def test_who_waited_for_the_failed_sync_hears_that_it_is_unknown(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster(nodes=["n1"])
@@ -160,8 +162,9 @@ async def test_s12_who_waited_for_the_failed_sync_hears_that_it_is_unknown(
 # -- ends in the middle of a call -----------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S13")
 @pytest.mark.parametrize("call", ["fdatasync", WRITES])
-async def test_s13_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
+async def test_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
     call: str, make_cluster: Callable[..., LocalCluster]
 ) -> None:
     cluster = make_cluster()
@@ -183,8 +186,9 @@ async def test_s13_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
     assert audit(cluster, load.answers).problems == []
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.parametrize("call", [WRITES, "fdatasync", "fsync", "rename"])
-def test_s14_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_path: Path) -> None:
+def test_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_path: Path) -> None:
     """A life on a real disk, in a process of its own for each place where it ends."""
     tracer, killed = strace(), 0
     for nth in (1, 2, 3, 5, 8, 13, 21, 34):
@@ -220,7 +224,8 @@ def large(name: str) -> Command:
     return Command(name, "ledger", "paced", "", b'{"cents": 1, "note": "%s"}' % (b"x" * BYTES))
 
 
-async def test_s11_a_node_on_a_full_disk_ends_and_heals_when_there_is_space(
+@pytest.mark.scenario("S11")
+async def test_a_node_on_a_full_disk_ends_and_heals_when_there_is_space(
     mounts: Mounts, make_cluster: Callable[..., LocalCluster]
 ) -> None:
     cluster = make_cluster()
@@ -263,7 +268,8 @@ def fill_up(ballast: Path) -> None:
 # -- a disk that fails once -------------------------------------------------------------------------------
 
 
-def test_s12_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mounts, tmp_path: Path) -> None:
+@pytest.mark.scenario("S12")
+def test_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mounts, tmp_path: Path) -> None:
     """An ext4 image on a memory file system that is full: what is written back to it is lost, once."""
     if shutil.which("mkfs.ext4") is None:
         pytest.skip("there is no mkfs.ext4 here: apt-get install e2fsprogs")

@@ -23,7 +23,8 @@ HARD_DEADLINE_S = 15.0
 """The sum of the bounds of every stage of a stop, for what cannot be waited for."""
 
 
-async def test_sigterm_with_idle_peers_and_clients_s45(make_cluster: Callable[..., LocalCluster]) -> None:
+@pytest.mark.scenario("S45")
+async def test_sigterm_with_idle_peers_and_clients(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
     await cluster.all_ready()
@@ -47,8 +48,9 @@ def _ports(cluster: LocalCluster) -> list[int]:
     return [int(address.rpartition(":")[2]) for address in addresses]
 
 
+@pytest.mark.scenario("S45")
 @pytest.mark.endure
-async def test_sigterm_during_start_up_s45(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_sigterm_during_start_up(make_cluster: Callable[..., LocalCluster]) -> None:
     """At once, while Python still loads, and as soon as the node has said its first word. Afterwards the
     directory is as good as before."""
     cluster = make_cluster()
@@ -69,8 +71,10 @@ async def test_sigterm_during_start_up_s45(make_cluster: Callable[..., LocalClus
     assert set((await cluster.stop()).values()) == {0}
 
 
+@pytest.mark.scenario("S49")
+@pytest.mark.requirement(69, 108)
 @pytest.mark.endure
-async def test_effects_under_way_end_before_leadership_does_s49(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_effects_under_way_end_before_leadership_does(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
     async with cluster.client(timeout_s=60) as client:
@@ -102,8 +106,9 @@ async def test_effects_under_way_end_before_leadership_does_s49(make_cluster: Ca
     assert {operation.lost for operation in found.machine.operations.values()} == {0}
 
 
+@pytest.mark.scenario("S45", "S58")
 @pytest.mark.endure
-async def test_an_effect_that_never_ends_does_not_hold_the_stop_s45(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_an_effect_that_never_ends_does_not_hold_the_stop(make_cluster: Callable[..., LocalCluster]) -> None:
     """Its outcome is the fence's business; the process ends by its hard deadline."""
     cluster = make_cluster(definitions=FAST + LEDGER)
     cluster.start()

@@ -29,6 +29,7 @@ async def cluster(make_cluster: Callable[..., LocalCluster]) -> LocalCluster:
     return made
 
 
+@pytest.mark.scenario("S34")
 async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path, monkeypatch) -> None:
     """One cluster for all that needs a sound one: done, replayed, reused, malformed, failed,
     wrong endpoints, interrupted."""
@@ -138,6 +139,7 @@ async def test_no_leader_with_one_node_reachable(cluster: LocalCluster, tmp_path
     assert found.code == 7
 
 
+@pytest.mark.scenario("S32")
 @pytest.mark.endure
 async def test_a_command_whose_answer_does_not_come_is_unknown(cluster: LocalCluster, tmp_path: Path) -> None:
     """Its leader froze after it had taken the command: exit code 5, the id, and what to type."""

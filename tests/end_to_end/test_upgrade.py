@@ -165,6 +165,7 @@ async def refuses_tls(cluster):
     (await greet(cluster.endpoints["n2"], NodeCredentials(pki.node(allow_plain=True)))).abort("it fell back to plain")
 
 
+@pytest.mark.requirement(107, 109, 133)
 @pytest.mark.parametrize("version", RELEASES)
 async def test_upgrade_under_load_can_go_back_until_the_level_is_raised(make_cluster, tmp_path, version):
     """The client of 0.2.0 also uses TLS and a token, and holds one lease throughout."""

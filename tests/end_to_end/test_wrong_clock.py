@@ -8,7 +8,7 @@ from fencepost.jepsen.cluster.local import node_command, until
 
 from .support import credit
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.servers, pytest.mark.scenario("S33")]
 
 
 @pytest.mark.parametrize("days", [40, pytest.param(-40, marks=pytest.mark.endure)])

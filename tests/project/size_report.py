@@ -6,7 +6,6 @@ Printed by `make verify`; never a failure.
 from __future__ import annotations
 
 import ast
-import re
 
 from .tree import ROOT, files_of_the_tests, module_files
 
@@ -30,20 +29,6 @@ def signs() -> list[tuple[int, str]]:
     return sorted(found, reverse=True)
 
 
-def unlisted() -> list[str]:
-    """Scenarios that a test names while the table still says that there is no test."""
-    table = (ROOT / "tests" / "scenarios.md").read_text(encoding="utf-8")
-    untested = set(re.findall(r"^\| (S\d\d) \|.*\| not yet \|$", table, re.MULTILINE))
-    found = []
-    for path in files_of_the_tests():
-        if path.name.startswith("test_") and path.parent.name != "house":
-            named = untested & set(re.findall(r"\bS\d\d\b", path.read_text(encoding="utf-8")))
-            found += [f"{name} is named in {path.relative_to(ROOT).as_posix()}" for name in named]
-    return sorted(found)
-
-
 if __name__ == "__main__":
     for _, sign in signs():
         print(f"worth a second look: {sign}")
-    for line in unlisted():
-        print(f"tests/scenarios.md says not yet: {line}")

@@ -66,12 +66,14 @@ class FencedContract(QueryContract):
         await resource.claim(token(3), "n1")
         assert await resource.claim(token(3), "n1") == Fence(token(3), "n1")
 
+    @pytest.mark.requirement(21)
     async def test_claim_outlives_its_node(self, subject: Subject, nodes: Nodes) -> None:
         first = await nodes()
         await first.claim(token(3), "n1")
         await first.close()
         assert await (await nodes()).fence() == Fence(token(3), "n1")
 
+    @pytest.mark.requirement(102)
     async def test_lower_claim_is_stale_and_on_record(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(5), "n2")
@@ -84,6 +86,8 @@ class FencedContract(QueryContract):
 
     # -- fence ---------------------------------------------------------------------------------------
 
+    @pytest.mark.scenario("S48")
+    @pytest.mark.requirement(8, 12, 25, 28, 32, 49, 50, 71)
     async def test_stale_after_newer(self, subject: Subject, nodes: Nodes) -> None:
         """S48: 34 writes, 33 is refused, 35 is accepted."""
         old, new = await nodes(), await nodes()
@@ -95,6 +99,7 @@ class FencedContract(QueryContract):
         (refusal,) = subject.ledger().refusals
         assert (refusal.operations, refusal.token, refusal.stored) == (["b", "c"], token(33), token(34))
 
+    @pytest.mark.requirement(25)
     async def test_stale_after_a_claim_alone(self, subject: Subject, nodes: Nodes) -> None:
         """Between the new leader's claim and its first effect, the old one is refused already."""
         old, new = await nodes(), await nodes()
@@ -125,6 +130,7 @@ class FencedContract(QueryContract):
         with pytest.raises(StaleLeader):
             await resource.execute(token(1), "n1", [])
 
+    @pytest.mark.requirement(50)
     async def test_a_greater_token_raises_the_fence_by_writing(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
@@ -133,6 +139,7 @@ class FencedContract(QueryContract):
         with pytest.raises(StaleLeader):
             await resource.claim(token(1), "n1")
 
+    @pytest.mark.requirement(23, 120)
     async def test_equal_token_of_another_holder(self, subject: Subject, nodes: Nodes) -> None:
         resource, other = await nodes(), await nodes()
         await resource.claim(token(4), "n1")
@@ -144,6 +151,7 @@ class FencedContract(QueryContract):
         assert subject.world() == []
         assert [refusal.reason for refusal in subject.ledger().refusals] == ["DUPLICATE_GENERATION"] * 2
 
+    @pytest.mark.requirement(16)
     async def test_incarnation_comes_before_term(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(9), "n1")
@@ -163,6 +171,8 @@ class FencedContract(QueryContract):
         assert subject.world() == []
         assert subject.ledger().refusals == []
 
+    @pytest.mark.scenario("S48")
+    @pytest.mark.requirement(15, 52)
     async def test_two_resources_of_one_store_are_independent(self, subject: Subject, nodes: Nodes) -> None:
         ledger, mail = await nodes("ledger"), await nodes("mail")
         await ledger.claim(token(9), "n1")
@@ -183,6 +193,7 @@ class FencedContract(QueryContract):
         assert again.result == first.result != between.result
         assert subject.world() == ["a", "b"]
 
+    @pytest.mark.scenario("S34", "S50")
     async def test_same_id_from_two_leaders(self, subject: Subject, nodes: Nodes) -> None:
         """S50: the effect took place and its leader died before the outcome was committed."""
         old, new = await nodes(), await nodes()
@@ -225,6 +236,7 @@ class FencedContract(QueryContract):
         assert [outcome.replayed for outcome in outcomes] == [False, True, False, False]
         assert subject.world() == ["b", "a", "d"]
 
+    @pytest.mark.scenario("S51")
     async def test_one_failure_stops_its_lane_and_nothing_else(self, subject: Subject, nodes: Nodes) -> None:
         """S51, S52."""
         resource = await nodes()
@@ -259,6 +271,7 @@ class FencedContract(QueryContract):
         assert (failed.status, done.status, done.replayed) == (FAILED, SUCCEEDED, False)
         assert subject.world() == ["a"]
 
+    @pytest.mark.scenario("S52")
     async def test_a_lane_never_goes_back(self, subject: Subject, nodes: Nodes) -> None:
         """The hung attempt of a command that was given up wakes after its lane went on."""
         resource = await nodes()
@@ -303,6 +316,8 @@ class FencedContract(QueryContract):
 
     # -- side by side ----------------------------------------------------------------------------------
 
+    @pytest.mark.scenario("S48")
+    @pytest.mark.requirement(2, 24, 51)
     @pytest.mark.parametrize("order", ["old first", "new first"])
     async def test_old_and_new_leader_at_once(self, subject: Subject, nodes: Nodes, order: str) -> None:
         """S48: both orders, and whatever happens in between."""
@@ -318,6 +333,8 @@ class FencedContract(QueryContract):
         assert subject.world() == [each.operation_id for each in batch]
         assert await new.fence() == Fence(token(2), "n2")
 
+    @pytest.mark.scenario("S48")
+    @pytest.mark.requirement(37, 125)
     @pytest.mark.parametrize("seed", range(8))
     async def test_random_leaders(self, subject: Subject, nodes: Nodes, seed: int) -> None:
         """Leaders of any token with any mixture of new, repeated, failing and overtaken attempts.

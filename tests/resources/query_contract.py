@@ -41,6 +41,7 @@ class QueryContract:
         (again,) = await new.execute(token(2), "n2", [attempt("a", 1, lane="k", number=2)])
         assert (again.replayed, again.result) == (True, first.result)
 
+    @pytest.mark.scenario("S50")
     async def test_that_nothing_was_applied_stays_true_of_every_older_leader(
         self, subject: Subject, nodes: Nodes
     ) -> None:

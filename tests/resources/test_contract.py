@@ -12,6 +12,8 @@ from ..servers.program import memory_path
 from .contract import FencedContract
 from .subjects import MemorySubject, SqliteSubject
 
+pytestmark = [pytest.mark.requirement(124)]
+
 __all__ = ["memory_path"]
 
 

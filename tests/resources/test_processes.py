@@ -153,6 +153,7 @@ async def test_a_holder_frozen_inside_its_transaction_is_reported_and_harmless(l
     assert accepted(leaders.path) == []
 
 
+@pytest.mark.requirement(71)
 async def test_a_leader_frozen_in_its_effect_is_refused_by_the_ledger(leaders: Leaders) -> None:
     """S47, with a real SIGSTOP."""
     old = leaders.start(1, "think")
@@ -184,6 +185,8 @@ async def test_a_leader_that_commits_first_is_recognised(leaders: Leaders) -> No
     assert {each.token.term for each in read_ledger(leaders.path).operations} == {1}
 
 
+@pytest.mark.scenario("S48")
+@pytest.mark.requirement(79)
 @pytest.mark.parametrize("seed", range(3))
 def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None:
     """S48: the same 300 operations from two processes, the newer one joining at some point."""

@@ -47,7 +47,9 @@ def credit(operation_id: str) -> Command:
     return Command(operation_id, "ledger", "credit", "", b'{"account":"a","cents":1}')
 
 
-async def test_a_draining_leader_takes_nothing_in_and_answers_what_is_known_s49(tmp_path: Path) -> None:
+@pytest.mark.scenario("S49")
+@pytest.mark.requirement(68)
+async def test_a_draining_leader_takes_nothing_in_and_answers_what_is_known(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = ComposedNode(configuration)
     try:
@@ -140,7 +142,8 @@ def says(node: ComposedNode, peer: str, why: str) -> bool:
     return why in node.transport.links()[peer].last_error
 
 
-async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_not_what_a_file_says_s57(
+@pytest.mark.scenario("S57")
+async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_not_what_a_file_says(
     tmp_path: Path,
 ) -> None:
     first = ("n1", "n2", "n3")
@@ -186,7 +189,8 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
                 assert not (await client.submit(credit("without"))).replayed
 
 
-async def test_a_leader_that_is_stopped_has_handed_over_before_it_goes_s58(tmp_path: Path) -> None:
+@pytest.mark.scenario("S58")
+async def test_a_leader_that_is_stopped_has_handed_over_before_it_goes(tmp_path: Path) -> None:
     names = ("n1", "n2", "n3")
     async with Composed(tmp_path, *names) as cluster:
         for name in names:
@@ -206,6 +210,7 @@ async def test_a_leader_that_is_stopped_has_handed_over_before_it_goes_s58(tmp_p
         assert {node.loop.raft.current_term for node in cluster.nodes.values()} == {term + 1}
 
 
+@pytest.mark.scenario("S56")
 async def test_a_node_first_started_with_other_voters_is_kept_out_until_it_is_made_anew(tmp_path: Path) -> None:
     """The remedy for BOOTSTRAP_MISMATCH: its file is corrected, its directory removed, its id kept."""
     names = ("n1", "n2", "n3")

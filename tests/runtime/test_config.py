@@ -18,6 +18,8 @@ from fencepost.runtime.definitions import check_definitions, make_resources
 
 from .config_helpers import GOOD, LEDGER, problems, read
 
+pytestmark = [pytest.mark.requirement(93)]
+
 MAIL = """\
 [resources.mail]
 kind = "python"
@@ -36,7 +38,8 @@ def test_the_least_configuration_and_its_defaults(tmp_path: Path) -> None:
     assert found.resources == {}
 
 
-def test_a_node_that_joins_begins_without_members_s56(tmp_path: Path) -> None:
+@pytest.mark.scenario("S56")
+def test_a_node_that_joins_begins_without_members(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD.replace('id = "c1"', 'id = "c1"\njoin = true'))
     assert (found.voters, sorted(found.peers)) == ((), ["n2", "n3"])
     assert read(tmp_path, GOOD, "cluster.join=true").voters == ()

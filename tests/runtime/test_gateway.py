@@ -62,6 +62,7 @@ def samples(text: str) -> dict[tuple[str, tuple[str, ...]], float]:
     }
 
 
+@pytest.mark.requirement(66, 70, 95, 96, 99, 100)
 async def test_a_leader_is_ready_says_so_and_counts_what_it_did(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = ComposedNode(configuration)
@@ -146,6 +147,7 @@ def check_line(line: Mapping[str, Any]) -> tuple[str, str, str]:
     return line["log_level"], line["state"], line["error"]
 
 
+@pytest.mark.requirement(66)
 async def test_a_node_without_a_quorum_lives_and_is_not_ready(tmp_path: Path) -> None:
     others = free_peer_addresses(["n2", "n3"])
     configuration = configured(tmp_path, peers="\n".join(f'{name} = "{each}"' for name, each in others.items()))
@@ -185,6 +187,7 @@ async def test_lines_of_commands_can_be_had_for_what_went_wrong_only_or_not_at_a
     assert json.dumps(logs, default=str)  # Every field can be written as JSON.
 
 
+@pytest.mark.requirement(103)
 async def test_a_mode_is_shown_and_taken_further_by_command_and_seen_in_the_metrics(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = ComposedNode(configuration)

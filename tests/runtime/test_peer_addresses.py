@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, cast
 
+import pytest
 from structlog.testing import capture_logs
 
 from fencepost.raft.core.configuration import Configuration
@@ -55,7 +56,8 @@ def test_the_members_are_the_clusters_and_the_addresses_first_the_files() -> Non
     assert node.told == [({"n2": "two:1", "n4": "four:1"}, frozenset())]
 
 
-def test_s57_a_file_that_names_others_is_warned_about_once_and_not_followed() -> None:
+@pytest.mark.scenario("S57")
+def test_a_file_that_names_others_is_warned_about_once_and_not_followed() -> None:
     node = Node(Configuration(("n1", "n2", "n4")))
     with capture_logs() as logs:
         node.peers.warn()
@@ -85,7 +87,8 @@ def test_a_new_member_is_dialled_as_soon_as_it_is_in_the_log_and_no_more_if_it_i
     assert node.dials() == {"n2", "n3"}
 
 
-def test_s02_a_removed_node_is_refused_once_that_is_committed_and_not_before_it_was_told() -> None:
+@pytest.mark.scenario("S02")
+def test_a_removed_node_is_refused_once_that_is_committed_and_not_before_it_was_told() -> None:
     node = Node(Configuration(("n1", "n2", "n3")))
     node.departing = {"n3": 5}  # This node leads, and still has to tell it.
     node.append(Configuration(("n1", "n2"), retired=("n3",)), 5)
@@ -99,7 +102,8 @@ def test_s02_a_removed_node_is_refused_once_that_is_committed_and_not_before_it_
     assert node.told[-1] == ({"n2": "two:1"}, frozenset({"n3"}))
 
 
-def test_s02_a_leader_that_is_one_no_longer_leaves_that_to_its_successor() -> None:
+@pytest.mark.scenario("S02")
+def test_a_leader_that_is_one_no_longer_leaves_that_to_its_successor() -> None:
     node = Node(Configuration(("n1", "n2", "n3")))
     node.departing = {"n3": 5}
     node.append(Configuration(("n1", "n2"), retired=("n3",)), 5)

@@ -2,11 +2,14 @@
 
 import re
 
+import pytest
+
 from fencepost import Client, Command, Wait
 from fencepost.runtime.http.metrics import scrape
 from tests.runtime.embedding.support import Post, counting, mailing
 
 
+@pytest.mark.requirement(103)
 async def test_calls_to_a_resource_that_checks_no_token_are_counted(tmp_path):
     post = Post()
     cluster = counting(tmp_path, outbox=lambda: mailing(post)[0])

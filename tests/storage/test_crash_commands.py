@@ -108,8 +108,9 @@ def test_a_workload_begins_in_an_empty_place(life: tuple[Path, Path]) -> None:
     assert "not an empty directory" in result.stderr
 
 
+@pytest.mark.scenario("S13")
 @pytest.mark.endure
-def test_s13_a_workload_that_is_killed_behind_any_line_is_recovered(tmp_path: Path) -> None:
+def test_a_workload_that_is_killed_behind_any_line_is_recovered(tmp_path: Path) -> None:
     """The line is heard, so the thing is durable: for a kill that is little, for what it has begun behind it more."""
     for count in (1, 4, 9):
         folder, acks = tmp_path / f"{count}", tmp_path / f"{count}.acks"
@@ -127,9 +128,10 @@ def test_s13_a_workload_that_is_killed_behind_any_line_is_recovered(tmp_path: Pa
 # -- with a tool that makes every state from the system calls ------------------------------------------
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", [1, 2])
-def test_s14_what_a_tool_makes_of_the_system_calls_is_recovered(
+def test_what_a_tool_makes_of_the_system_calls_is_recovered(
     seed: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """States by another hand: a program that knows nothing of ours makes them from a trace of its calls."""

@@ -76,8 +76,9 @@ SEEDS = (1, 2, 3)
 WRITES = 100
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[1:])])
-def test_s14_a_life_with_compactions_and_resets_may_be_cut_anywhere(seed: int) -> None:
+def test_a_life_with_compactions_and_resets_may_be_cut_anywhere(seed: int) -> None:
     aftermaths, told = aftermaths_of_a_life(seed, WRITES)
     assert len(aftermaths) > 500
     assert any(one.base_index for one in told)
@@ -102,14 +103,16 @@ def recovery_of(disk: SimDisk) -> Callable[[Callable[[], None]], None]:
     return act
 
 
-def test_s14_a_recovery_of_it_may_be_cut_anywhere_too() -> None:
+@pytest.mark.scenario("S14")
+def test_a_recovery_of_it_may_be_cut_anywhere_too() -> None:
     aftermaths, told = aftermaths_of_a_life(SEEDS[0], WRITES)
     assert cut_again_while_it_recovers(SEEDS[0], aftermaths, told, sample=12) > 60
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", range(100, 140))
-def test_s14_many_lives(seed: int) -> None:
+def test_many_lives(seed: int) -> None:
     aftermaths, told = aftermaths_of_a_life(seed, writes=200)
     assert_all_old_or_new(aftermaths, told)
     cut_again_while_it_recovers(seed, aftermaths, told, sample=20)

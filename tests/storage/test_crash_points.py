@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
+import pytest
+
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 
@@ -12,7 +14,9 @@ from .crashes import crash_at_every_step
 from .world import Log, entries, open_directory, open_log, opened, recover
 
 
-def test_s04_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
+@pytest.mark.scenario("S04")
+@pytest.mark.requirement(29)
+def test_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
     disk = SimDisk()
     with opened(disk) as log:
         log.wait(log.write(entries(1, 1, term=3), hard_state=HardState(3, "")))
@@ -32,7 +36,8 @@ def test_s04_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
     assert len(seen) == 2
 
 
-def test_s14_s56_formatting_may_be_killed_anywhere_and_is_completed() -> None:
+@pytest.mark.scenario("S14", "S56")
+def test_formatting_may_be_killed_anywhere_and_is_completed() -> None:
     disk = SimDisk()
     instances: list[str] = []
 
@@ -58,7 +63,8 @@ def write_ten_with_rolls(log: Log) -> None:
         log.wait(log.write(entries(index, index, size=600), hard_state=HardState(index, "n1"), commit_index=index - 1))
 
 
-def test_s13_s14_a_life_with_rolls_may_be_cut_anywhere() -> None:
+@pytest.mark.scenario("S13", "S14")
+def test_a_life_with_rolls_may_be_cut_anywhere() -> None:
     """Create, write, roll, seal, open again: every boundary."""
     disk = SimDisk()
 
@@ -81,7 +87,8 @@ def test_s13_s14_a_life_with_rolls_may_be_cut_anywhere() -> None:
         assert recovered.hard_state.term == held, what
 
 
-def test_s14_what_is_written_after_a_crash_is_there_after_the_next() -> None:
+@pytest.mark.scenario("S14")
+def test_what_is_written_after_a_crash_is_there_after_the_next() -> None:
     """The first recovery must not build on bytes or names that only the cache had."""
     disk = SimDisk()
 
@@ -100,7 +107,8 @@ def test_s14_what_is_written_after_a_crash_is_there_after_the_next() -> None:
         assert recover(again).entries == expected, what
 
 
-def test_s09_the_repair_of_a_torn_tail_may_itself_be_cut_anywhere() -> None:
+@pytest.mark.scenario("S09")
+def test_the_repair_of_a_torn_tail_may_itself_be_cut_anywhere() -> None:
     disk = SimDisk()
     torn: list[SimDisk] = []
     with opened(disk) as log:
@@ -128,7 +136,8 @@ def recovery_of(disk: SimDisk) -> Callable[[Callable[[], None]], None]:
     return act
 
 
-def test_s17_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new() -> None:
+@pytest.mark.scenario("S17")
+def test_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new() -> None:
     disk = SimDisk()
     old: list[Entry] = entries(1, 5, term=1)
     new: list[Entry] = [*entries(1, 2, term=1), *entries(3, 4, term=2)]
@@ -146,7 +155,8 @@ def test_s17_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new
         assert recovered.entries == new or not acknowledged, what
 
 
-def test_s21_a_remembered_instance_is_the_old_table_or_the_new() -> None:
+@pytest.mark.scenario("S21")
+def test_a_remembered_instance_is_the_old_table_or_the_new() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     directory.remember_instance("n2", "aa")

@@ -187,8 +187,9 @@ def cut(seed: int, acts: int) -> int:
     return len(aftermaths)
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[1:])])
-def test_s14_a_life_with_snapshots_may_be_cut_anywhere(seed: int) -> None:
+def test_a_life_with_snapshots_may_be_cut_anywhere(seed: int) -> None:
     assert cut(seed, ACTS) > 500
 
 
@@ -206,13 +207,15 @@ def opening_of(disk: SimDisk, acknowledged: int, what: str) -> Callable[[Callabl
     return lambda acknowledge: assert_nothing_is_lost(disk, acknowledged, what)
 
 
-def test_s14_the_next_opening_may_be_cut_anywhere_too() -> None:
+@pytest.mark.scenario("S14")
+def test_the_next_opening_may_be_cut_anywhere_too() -> None:
     assert cut_again(SEEDS[0], ACTS, sample=12) > 60
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", range(200, 240))
-def test_s14_many_lives_with_snapshots(seed: int) -> None:
+def test_many_lives_with_snapshots(seed: int) -> None:
     cut(seed, 150)
     cut_again(seed, 150, sample=20)
 

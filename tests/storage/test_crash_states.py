@@ -31,8 +31,9 @@ def told(explored: Explored) -> str:
     return f"{explored.boundaries} boundaries, {explored.states} distinct states, {explored.judged} judged: {kinds}"
 
 
+@pytest.mark.scenario("S09", "S14")
 @pytest.mark.endure
-def test_s14_a_slice_of_all_crashes_leaves_what_was_promised() -> None:
+def test_a_slice_of_all_crashes_leaves_what_was_promised() -> None:
     explorer = Explorer(every=3, again_every=30)
     for seed in (1, 2):
         explorer.live(seed, STEPS)
@@ -42,9 +43,10 @@ def test_s14_a_slice_of_all_crashes_leaves_what_was_promised() -> None:
     assert explored.states > 1_000, told(explored)
 
 
+@pytest.mark.scenario("S13", "S14", "S17")
 @pytest.mark.endure
 @pytest.mark.parametrize("first", [1, 11, 21, 31])
-def test_s14_every_crash_of_many_lives_leaves_what_was_promised(first: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_crash_of_many_lives_leaves_what_was_promised(first: int, capsys: pytest.CaptureFixture[str]) -> None:
     """A dozen thousand states in each run of it: all that a few lives leave, and all that their recoveries leave."""
     explorer = Explorer()
     seed = first

@@ -30,10 +30,11 @@ def write_three(log: Log) -> None:
         log.wait(log.write(entries(index, index)))
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 @pytest.mark.usefixtures("nothing_ahead")
-def test_s12_the_first_failure_is_final(operation: str, code: int) -> None:
+def test_the_first_failure_is_final(operation: str, code: int) -> None:
     """The third sync fails and the fourth would succeed: nothing from there on is acknowledged, ever."""
     disk = SimDisk()
     log = open_log(disk)
@@ -59,7 +60,8 @@ def test_s12_the_first_failure_is_final(operation: str, code: int) -> None:
     assert len(recovered.entries) <= 4
 
 
-def test_s12_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -> None:
+@pytest.mark.scenario("S12")
+def test_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -> None:
     """The process restarts on the same running system, whose cache calls the lost pages clean."""
     disk = SimDisk()
     log = open_log(disk)
@@ -76,15 +78,17 @@ def test_s12_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -
     assert recover(left).entries == [*held, *entries(len(held) + 1, len(held) + 1, term=2)]
 
 
-def test_s12_that_test_catches_a_store_that_trusts_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scenario("S12")
+def test_that_test_catches_a_store_that_trusts_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimFile, "drop_cache", lambda self: None)
     with pytest.raises((AssertionError, StorageError)):
-        test_s12_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache()
+        test_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache()
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["sync", "create", "rename", "sync_directory", "truncate", "write"])
 @pytest.mark.usefixtures("nothing_ahead")
-def test_s12_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
+def test_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
     disk = SimDisk()
     log = open_log(disk, segment_bytes=1100)
     log.wait(log.write(entries(1, 1, size=100)))
@@ -102,8 +106,9 @@ def test_s12_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
         assert [entry.index for entry in recovered.entries] == [1, 2]
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-def test_s12_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) -> None:
+def test_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) -> None:
     """A sync that failed may have lost anything in the file, whoever asked for it."""
     disk = SimDisk()
     log = open_log(disk)
@@ -116,7 +121,8 @@ def test_s12_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) ->
     assert recover(disk.after_power_loss()).entries == entries(1, 1)
 
 
-def test_s12_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
+@pytest.mark.scenario("S12")
+def test_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
     """Where blocks are given out late, a sync is what finds the disk full; and what it lost is not known."""
     disk = SimDisk()
     log = open_log(disk)
@@ -129,8 +135,9 @@ def test_s12_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
     assert recover(disk.after_power_loss()).entries == entries(1, 1)
 
 
+@pytest.mark.scenario("S11")
 @pytest.mark.usefixtures("nothing_ahead")
-def test_s11_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> None:
+def test_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> None:
     disk = SimDisk()
     log = open_log(disk)
     for index in range(1, 12):
@@ -155,7 +162,8 @@ def test_s11_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> Non
     log.close()
 
 
-def test_s11_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scenario("S11")
+def test_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """If even the cut fails, recovery makes it."""
     disk = SimDisk()
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
@@ -174,7 +182,8 @@ def test_s11_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pyte
     assert recover(disk).torn_bytes == 0
 
 
-def test_s11_no_space_for_space_in_advance_is_no_failure() -> None:
+@pytest.mark.scenario("S11")
+def test_no_space_for_space_in_advance_is_no_failure() -> None:
     disk = SimDisk()
     log = open_log(disk)
     disk.capacity_bytes = disk.used_bytes + 8000
@@ -185,7 +194,8 @@ def test_s11_no_space_for_space_in_advance_is_no_failure() -> None:
     assert recover(disk.after_power_loss()).entries == entries(1, 10)
 
 
-def test_s11_a_start_without_a_free_byte_says_so() -> None:
+@pytest.mark.scenario("S11")
+def test_a_start_without_a_free_byte_says_so() -> None:
     disk = SimDisk()
     with opened(disk) as log:
         write_three(log)
@@ -198,7 +208,8 @@ def test_s11_a_start_without_a_free_byte_says_so() -> None:
     assert recover(disk).entries == entries(1, 3)
 
 
-def test_s11_close_on_a_full_disk_is_no_failure() -> None:
+@pytest.mark.scenario("S11")
+def test_close_on_a_full_disk_is_no_failure() -> None:
     """Everything acknowledged is durable; only the seal is missing."""
     disk = SimDisk()
     log = open_log(disk)
@@ -209,7 +220,8 @@ def test_s11_close_on_a_full_disk_is_no_failure() -> None:
     assert recover(disk).entries == entries(1, 3)
 
 
-def test_s18_a_completion_says_nothing_about_a_later_write() -> None:
+@pytest.mark.scenario("S18")
+def test_a_completion_says_nothing_about_a_later_write() -> None:
     """1..3 of term 1 and their replacement are two writes; each is covered by its own sync only."""
     disk = SimDisk()
     held: list[tuple[int, list[int]]] = []
@@ -236,7 +248,8 @@ def test_s18_a_completion_says_nothing_about_a_later_write() -> None:
     assert held == [(1, [1, 1, 1]), (2, [2, 2, 2])]
 
 
-def test_s42_writes_happen_though_nobody_waits_for_them() -> None:
+@pytest.mark.scenario("S42")
+def test_writes_happen_though_nobody_waits_for_them() -> None:
     """What the caller stops waiting for is written all the same, in order, and close waits for it."""
     disk = SimDisk()
     log = open_log(disk)
@@ -263,7 +276,8 @@ def test_s42_writes_happen_though_nobody_waits_for_them() -> None:
     assert recover(disk.after_power_loss()).entries == entries(1, 10)
 
 
-def test_s13_queued_writes_share_one_sync() -> None:
+@pytest.mark.scenario("S13")
+def test_queued_writes_share_one_sync() -> None:
     disk = SimDisk()
     log = open_log(disk)
     at_sync = threading.Event()
@@ -286,7 +300,8 @@ def test_s13_queued_writes_share_one_sync() -> None:
     log.close()
 
 
-def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
+@pytest.mark.scenario("S41")
+def test_a_listener_that_raises_ends_the_store_loudly() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     store, _ = FileLogStore.open(directory)
@@ -302,7 +317,8 @@ def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
     log.close()
 
 
-def test_s41_close_survives_a_listener_of_failures_that_raises() -> None:
+@pytest.mark.scenario("S41")
+def test_close_survives_a_listener_of_failures_that_raises() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     store, _ = FileLogStore.open(directory)
@@ -328,7 +344,8 @@ def test_a_store_that_was_never_started_writes_at_close() -> None:
     assert recover(disk).entries == entries(1, 3)
 
 
-def test_s17_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
+@pytest.mark.scenario("S17")
+def test_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
     """Bugs of the caller, stopped before they reach the disk."""
     disk = SimDisk()
     log = open_log(disk)
@@ -359,7 +376,9 @@ def test_s17_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
         log.store.start(log.durable, log.failed)
 
 
-def test_s43_the_writer_is_a_thread_of_its_own_and_ends_with_close(tmp_path: Path) -> None:
+@pytest.mark.scenario("S43")
+@pytest.mark.requirement(91)
+def test_the_writer_is_a_thread_of_its_own_and_ends_with_close(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     log = open_log(RealDisk(), tmp_path / "n1")
     (writer,) = set(threading.enumerate()) - before

@@ -41,6 +41,7 @@ async def test_who_does_not_finish_the_handshake_is_closed_by_the_deadline(sent:
         assert node.gone == []
 
 
+@pytest.mark.scenario("S37")
 async def test_a_byte_now_and_then_does_not_put_off_the_deadline() -> None:
     async with Guarded() as node:
         raw = await RawClient.to(node.address)
@@ -53,6 +54,7 @@ async def test_a_byte_now_and_then_does_not_put_off_the_deadline() -> None:
         assert node.lines.names() == ["handshake_not_finished"]
 
 
+@pytest.mark.scenario("S37")
 async def test_a_flood_of_garbage_leaves_one_line() -> None:
     async with Guarded() as node:
         for _ in range(50):
@@ -62,6 +64,7 @@ async def test_a_flood_of_garbage_leaves_one_line() -> None:
         assert node.lines.names() == ["frame_invalid"]
 
 
+@pytest.mark.scenario("S37")
 async def test_idle_strangers_make_room_for_clients() -> None:
     async with Guarded(connections_max=8, sweep_s=60.0) as node:
         idle = [await RawClient.to(node.address) for _ in range(40)]
@@ -164,6 +167,7 @@ async def test_a_reply_that_is_too_large_is_an_error(monkeypatch: pytest.MonkeyP
         assert caught.value.next_step  # type: ignore[attr-defined]
 
 
+@pytest.mark.scenario("S45")
 async def test_closing_does_not_wait_for_anyone() -> None:
     node = FakeNode()
     await node.listener.start()

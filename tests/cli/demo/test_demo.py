@@ -106,7 +106,9 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
         return dict(zip(stories, asyncio.run(play_all()), strict=True))
 
 
-def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(sound) -> None:
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(3, 78, 84, 131)
+def test_a_frozen_leaders_late_write_is_refused_and_proven(sound) -> None:
     assert sound.code == 0, sound.text
     assert "verdict: a former leader's late write was refused" in sound.flat
     assert "the ledger refuses it: STALE_LEADER" in sound.flat
@@ -116,6 +118,8 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(sound) -> None:
     assert "Try next" in sound.flat
 
 
+@pytest.mark.scenario("S47", "S50", "S58")
+@pytest.mark.requirement(79)
 @pytest.mark.endure
 @pytest.mark.parametrize(
     ("scenario", "shown"),
@@ -126,13 +130,14 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven_s47(sound) -> None:
         ("rolling", "graceful shutdowns, each with exit code 0"),
     ],
 )
-async def test_every_scenario_with_three_and_five_nodes_s47_s50_s58(tmp_path: Path, scenario: str, shown: str) -> None:
+async def test_every_scenario_with_three_and_five_nodes(tmp_path: Path, scenario: str, shown: str) -> None:
     plays = (_command(tmp_path, "demo", "--plain", "--nodes", nodes, "--scenario", scenario) for nodes in "35")
     for played in await asyncio.gather(*plays):
         assert played.code == 0, played.text
         assert shown in played.flat
 
 
+@pytest.mark.requirement(4, 14, 59, 114)
 @pytest.mark.endure
 def test_without_the_fence_the_verdict_fails_and_names_the_fence(runs: dict[str, Run]) -> None:
     broken = runs["no fence"]
@@ -225,6 +230,7 @@ def test_cents_that_changed(evidence: Evidence) -> None:
     )
 
 
+@pytest.mark.requirement(125)
 def test_a_lower_token_after_a_higher_one(evidence: Evidence) -> None:
     last = evidence.ledger.operations[-1]
     ledger = evidence.ledger._replace(

@@ -14,6 +14,7 @@ from . import test_demo
 pytestmark = pytest.mark.endure
 
 
+@pytest.mark.requirement(78)
 async def test_a_paused_holders_late_write_is_refused_and_without_the_guard_every_check_fails(tmp_path, monkeypatch):
     # Affects only the run in this process. The two mostly wait, so they run side by side.
     no_guard = "from fencepost.cli.demo import worker; worker.guard = lambda *_: None; "

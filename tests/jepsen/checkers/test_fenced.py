@@ -124,6 +124,7 @@ def test_legal(history: tuple[Operation, ...]) -> None:
     assert violations(history) == []
 
 
+@pytest.mark.requirement(125)
 @pytest.mark.parametrize(("broken", "history"), ILLEGAL.values(), ids=ILLEGAL)
 def test_illegal(broken: set[FenceProperty], history: tuple[Operation, ...]) -> None:
     judgement = judge(Fenced(), *history)

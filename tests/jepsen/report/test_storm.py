@@ -51,15 +51,18 @@ def check(seen: Storm) -> None:
     assert sum(seen.calls_each_second(SLOW)[5:7]) == 4, "it is used as far as it may be"
 
 
+@pytest.mark.scenario("S53")
+@pytest.mark.requirement(83)
 @pytest.mark.endure
-def test_s53_failovers_under_pending_commands_make_no_storm() -> None:
+def test_failovers_under_pending_commands_make_no_storm() -> None:
     seen = storm(seed=2, pending=SMALL)
     check(seen)
     assert hurried(seen) == []
 
 
+@pytest.mark.scenario("S53")
 @pytest.mark.endure
-def test_s53_failovers_under_ten_thousand_pending_commands_make_no_storm() -> None:
+def test_failovers_under_ten_thousand_pending_commands_make_no_storm() -> None:
     check(storm())
 
 
@@ -88,6 +91,7 @@ def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatcher.Dispatcher, "suspend", lambda self: None)
 
 
+@pytest.mark.scenario("S53")
 @pytest.mark.endure
 @pytest.mark.parametrize(
     ("plant", "endpoint"),
@@ -98,15 +102,16 @@ def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
         (without_slow_start, LIVE),
     ],
 )
-def test_s53_a_storm_would_be_seen(
+def test_a_storm_would_be_seen(
     monkeypatch: pytest.MonkeyPatch, plant: Callable[[pytest.MonkeyPatch], None], endpoint: str
 ) -> None:
     plant(monkeypatch)
     assert endpoint in too_many(storm(seed=2, pending=SMALLER))
 
 
+@pytest.mark.scenario("S53")
 @pytest.mark.endure
-def test_s53_a_new_leader_that_forgets_the_pauses_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_leader_that_forgets_the_pauses_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever it finds waiting when it takes over is due at once."""
     offer = queue.DispatchQueue.offer
     known: set[tuple[int, int]] = set()

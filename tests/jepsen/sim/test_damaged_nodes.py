@@ -26,7 +26,8 @@ def serve(world: World, ids: list[str]) -> None:
         assert {each: node.machine.operations[each].state.value for each in ids} == dict.fromkeys(ids, "succeeded")
 
 
-def test_s10_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_others_serve_everything() -> None:
+@pytest.mark.scenario("S10")
+def test_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_others_serve_everything() -> None:
     ids = [f"op{number}" for number in range(20)]
     with begun() as world:
         leader = world.elect().name
@@ -61,8 +62,9 @@ def test_s10_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_o
         serve(world, [*ids, "after"])
 
 
+@pytest.mark.scenario("S11")
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_s11_a_node_whose_disk_is_full_yields_and_comes_back_when_there_is_space_and_nothing_else(role: str) -> None:
+def test_a_node_whose_disk_is_full_yields_and_comes_back_when_there_is_space_and_nothing_else(role: str) -> None:
     with begun() as world:
         leader = world.elect().name
         name = leader if role == "leader" else next(other for other in world.names if other != leader)

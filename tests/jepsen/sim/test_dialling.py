@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
@@ -120,6 +122,7 @@ def test_a_connection_to_a_process_that_is_gone_is_no_way_back_for_its_successor
         assert watcher.between(follower, leader) == []
 
 
+@pytest.mark.scenario("S35")
 def test_a_half_open_connection_to_a_process_that_is_gone_is_reset_once_it_is_heard_again() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:

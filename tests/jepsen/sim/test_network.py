@@ -61,6 +61,7 @@ def test_without_order_messages_overtake_one_another() -> None:
         assert came == sorted(came)
 
 
+@pytest.mark.scenario("S35")
 def test_a_cut_is_of_one_direction_loses_what_is_on_its_way_and_is_found_out_by_pings() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM) as world:
@@ -243,6 +244,7 @@ def test_a_share_of_all_messages_passes_through_the_real_codec() -> None:
         assert world.network.counts["encoded"] > 20
 
 
+@pytest.mark.scenario("S21")
 def test_a_node_with_a_wiped_disk_is_let_in_by_nobody() -> None:
     """S21: its name is known with another instance; what it had promised is forgotten, so it may not vote."""
     with begun() as world:

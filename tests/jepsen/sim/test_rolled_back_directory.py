@@ -27,6 +27,7 @@ def ends(world: World, name: str) -> list[str]:
     return [why for _, why in world.hosts[name].ends]
 
 
+@pytest.mark.scenario("S21")
 def test_a_follower_without_what_it_had_acknowledged_is_told_and_stops_and_the_others_go_on() -> None:
     with begun(network=CALM) as world:
         leader = world.elect()
@@ -101,6 +102,7 @@ def test_a_follower_that_only_restarts_is_never_suspected(power: bool) -> None:
         assert [line for line in lines if line["event"] == "follower lost acknowledged entries"] == []
 
 
+@pytest.mark.scenario("S21")
 def test_where_nobody_knows_what_it_had_acknowledged_the_one_that_has_it_ends_instead_of_following() -> None:
     """S21 as it was: n1 and n2 have an entry, n3 has not, n1 stops, and n2 comes back without it. Nobody who runs
     can tell, and what was committed is lost: but n1 does not go on with another history as if nothing were."""

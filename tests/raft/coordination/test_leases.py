@@ -75,6 +75,7 @@ def calls_of(process):
     return methods
 
 
+@pytest.mark.requirement(34, 82, 83)
 def test_a_release_wakes_only_the_next_in_line(world):
     first, *waiters = [Worker(world, f"h{number}", ttl_s=600) for number in range(4)]
     heard = [calls_of(waiter.process) for waiter in waiters]
@@ -84,6 +85,7 @@ def test_a_release_wakes_only_the_next_in_line(world):
     assert heard == [["lease.wait", "lease.keep_alive"], [], []]
 
 
+@pytest.mark.requirement(6, 42, 46, 86, 87, 88, 96)
 def test_keep_alives_are_merged_and_write_nothing(world):
     process = HolderProcess(world, "h")
     workers = [Worker(world, scope=f"s{number}", process=process, settle=False) for number in range(50)]
@@ -96,6 +98,7 @@ def test_keep_alives_are_merged_and_write_nothing(world):
     assert (sum(margins.counts), margins.sum_s / 200) == (200, pytest.approx(7.5, abs=0.25))
 
 
+@pytest.mark.requirement(43, 119)
 def test_lost_replies_lead_to_jeopardy_and_then_to_a_final_loss(world):
     worker = Worker(world)
     worker.process.reply_loss = 1
@@ -111,6 +114,7 @@ def test_lost_replies_lead_to_jeopardy_and_then_to_a_final_loss(world):
     assert worker.task.cancelling() == 0
 
 
+@pytest.mark.requirement(43)
 def test_ready_waits_until_a_renewal_ends_the_jeopardy(world):
     worker = Worker(world, ttl_s=30)
     worker.process.reply_loss = 1
@@ -123,6 +127,7 @@ def test_ready_waits_until_a_renewal_ends_the_jeopardy(world):
     assert worker.leader.state == "held"
 
 
+@pytest.mark.requirement(20, 41)
 def test_the_deadline_is_counted_from_before_the_request(world):
     process = HolderProcess(world, "h")
     process.reply_delay_ns = 2 * SECOND
@@ -131,6 +136,7 @@ def test_the_deadline_is_counted_from_before_the_request(world):
     assert worker.leader.remaining_s == pytest.approx(6, abs=0.02)
 
 
+@pytest.mark.requirement(38, 39, 40, 116)
 def test_a_suspend_is_noticed_although_timers_do_not_count_it_and_wall_clock_steps_are_ignored(world):
     worker = Worker(world, ttl_s=600)
     for clock in (worker.process.clock, *world.hosts.values()):
@@ -143,6 +149,7 @@ def test_a_suspend_is_noticed_although_timers_do_not_count_it_and_wall_clock_ste
     assert worker.cancelled
 
 
+@pytest.mark.requirement(115)
 def test_a_paused_holder_is_replaced_and_cannot_save(world):
     old, new = Worker(world, "old"), Worker(world, "new")
     result(world, old.process.spawn(old.leader.save(b"kept")))
@@ -154,6 +161,7 @@ def test_a_paused_holder_is_replaced_and_cannot_save(world):
     assert (new.leader.checkpoint, ask(world, "scope.get", scope="s")["checkpoint_bytes"]) == (b"kept", 4)
 
 
+@pytest.mark.requirement(34)
 def test_a_waiter_that_expired_queues_again(world):
     holder, waiter = Worker(world, "holder"), Worker(world, "waiter", ttl_s=1)
     waiter.process.process.pause()
@@ -231,6 +239,7 @@ def test_names_may_have_the_spaces_and_joiners_of_any_script(world):
         assert Worker(world, name, name).leader.scope == ask(world, "scope.get", scope=name)["holder"] == name
 
 
+@pytest.mark.requirement(39, 132)
 def test_a_new_leader_gives_every_lease_its_full_time(world):
     Worker(world).process.kill()
     world.run_for(8 * SECOND)
@@ -239,6 +248,7 @@ def test_a_new_leader_gives_every_lease_its_full_time(world):
     assert ask(world, "scope.get", scope="s")["expires_in_s"] > 9.5
 
 
+@pytest.mark.requirement(38)
 def test_a_leader_without_a_majority_confirms_no_renewal(world):
     ask(world, "lease.grant", session=bytes(16), leases=[(1, "s", 10_000, "h", True)])
     world.network.isolate(world.leader().name)
@@ -255,6 +265,7 @@ def test_a_lease_whose_expiry_is_proposed_is_not_renewed(world):
     assert node.leases.renew(key, node.loop.now()) == ("gone", "")
 
 
+@pytest.mark.requirement(104)
 @pytest.mark.parametrize("cooperates", [True, False])
 def test_after_a_resignation_the_successor_waits_for_the_body_or_the_lease(world, cooperates):
     old, new = Worker(world, "old"), Worker(world, "new")
@@ -273,6 +284,7 @@ def test_after_a_resignation_the_successor_waits_for_the_body_or_the_lease(world
         ask(world, "scope.resign", scope="s", token=token)
 
 
+@pytest.mark.requirement(120, 133)
 def test_a_restore_ends_old_grants_and_raises_the_tokens_of_old_waiters(world):
     old, new = Worker(world, "old"), Worker(world, "new")
     for name in world.names:
@@ -307,6 +319,7 @@ def test_what_the_log_shows_of_a_lease_does_not_let_another_client_use_it(world)
     assert ask(world, "scope.get", scope="s")["token"] == token
 
 
+@pytest.mark.requirement(83, 122)
 @pytest.mark.parametrize(("limit", "value"), [("LEASES_MAX", 3), ("WAITERS_MAX", 2)])
 def test_contenders_beyond_a_limit_are_refused_at_once_and_write_nothing(world, monkeypatch, limit, value):
     monkeypatch.setattr(holder_calls, limit, value)
@@ -317,6 +330,7 @@ def test_contenders_beyond_a_limit_are_refused_at_once_and_write_nothing(world, 
     assert world.leader().raft.log.last_index == last + 3
 
 
+@pytest.mark.requirement(82, 122, 132)
 def test_renewals_go_ahead_of_a_herd(world, monkeypatch):
     monkeypatch.setattr(holder_calls, "GRANTS_IN_FLIGHT_MAX", 1)
     holder = Worker(world, ttl_s=2)
@@ -331,6 +345,7 @@ def test_renewals_go_ahead_of_a_herd(world, monkeypatch):
     assert holder.leader.state == "held"
 
 
+@pytest.mark.requirement(122)
 def test_a_mass_expiry_goes_in_parts(world, monkeypatch):
     monkeypatch.setattr(keeper, "EXPIRING_MAX", 2)
     ask(world, "lease.grant", session=bytes(16), leases=[(number, "s", 1000, "h", True) for number in range(7)])
@@ -339,6 +354,7 @@ def test_a_mass_expiry_goes_in_parts(world, monkeypatch):
     assert (node.applier.coordination.state.leases, node.leases.news) == ({}, {})
 
 
+@pytest.mark.requirement(104)
 def test_checkpoints_and_watches_are_limited(world, monkeypatch):
     monkeypatch.setattr(holder_calls, "CHECKPOINTS_BYTES_MAX", 5000)
     one, two = Worker(world, "a", "a"), Worker(world, "b", "b")

@@ -26,6 +26,7 @@ def applied(*changes, machine=None):
     return machine
 
 
+@pytest.mark.requirement(18, 35, 36)
 def test_the_token_is_the_incarnation_and_index_of_the_entry_that_grants():
     state = applied(grant(b"a"), grant(b"b"), grant(b"c"), grant(b"d"), Revoke(1, b"b"), Revoke(2, b"a")).state
     assert {key: lease.token for key, lease in state.leases.items()} == {b"c": "2.6", b"d": ""}
@@ -88,6 +89,7 @@ def test_damaged_and_newer_data_is_refused():
         applied([6, 1, b"a"])
 
 
+@pytest.mark.requirement(5)
 def test_tokens_are_comparable_only_within_a_scope():
     token = ScopeToken.parse("c", "s", "1.10")
     assert ScopeToken("c", "s", 1, 9) < token < ScopeToken("c", "s", 2, 1)

@@ -40,6 +40,7 @@ async def queued(client, count=1):
     await eventually_async(look, within_s=30, what=f"{count} waiters")
 
 
+@pytest.mark.requirement(104)
 async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thread(tmp_path):
     def blocking(endpoints):
         with (  # noqa: PT012 - leaving the lead() block raises
@@ -102,6 +103,7 @@ async def test_an_unreachable_cluster_is_not_reported_as_a_held_scope():
                 await take(client, timeout_s=2)
 
 
+@pytest.mark.requirement(132)
 @pytest.mark.endure
 async def test_holder_and_waiter_outlive_a_killed_and_a_frozen_leader(tmp_path):
     async with LocalCluster(tmp_path / "cluster") as cluster, cluster.client() as one, cluster.client() as two:

@@ -82,8 +82,9 @@ EVENTS: dict[str, Callable[[int], Event]] = {
 }
 
 
+@pytest.mark.scenario("S30")
 @pytest.mark.parametrize("event", EVENTS.values(), ids=EVENTS.keys())
-def test_s30_leader_without_a_quorum_gives_up_at_whatever_comes_first(event: Callable[[int], Event]) -> None:
+def test_leader_without_a_quorum_gives_up_at_whatever_comes_first(event: Callable[[int], Event]) -> None:
     lone = leader()
     lone.propose(b"x")
     lone.take()
@@ -113,8 +114,9 @@ MESSAGES: dict[str, Message] = {
 }
 
 
+@pytest.mark.scenario("S30")
 @pytest.mark.parametrize("message", MESSAGES.values(), ids=MESSAGES.keys())
-def test_s30_message_that_does_not_help_renews_nobody_and_the_timer_ends_it(message: Message) -> None:
+def test_message_that_does_not_help_renews_nobody_and_the_timer_ends_it(message: Message) -> None:
     lone = leader(options=Options(append_bytes_max=1, in_flight_max=1))
     for data in (b"x", b"y", b"z"):
         lone.propose(data)
@@ -131,7 +133,8 @@ def test_s30_message_that_does_not_help_renews_nobody_and_the_timer_ends_it(mess
     assert lone.raft.role is not Role.LEADER
 
 
-def test_s30_joint_configuration_is_not_left_without_a_quorum() -> None:
+@pytest.mark.scenario("S30")
+def test_joint_configuration_is_not_left_without_a_quorum() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE, auto_leave=True)
     lone = Lone(configuration=joint, term=1)
     lone.become_leader()
@@ -222,9 +225,10 @@ def test_without_check_quorum_a_leader_stays_and_a_vote_is_free() -> None:
     assert lone.raft.current_term == 9
 
 
+@pytest.mark.scenario("S49")
 @pytest.mark.parametrize("own", [SECOND, 3 * SECOND])
 @pytest.mark.parametrize("theirs", [SECOND // 2, SECOND, 4 * SECOND])
-def test_s49_with_different_election_timeouts_the_shortest_one_ends_the_lease(own: int, theirs: int) -> None:
+def test_with_different_election_timeouts_the_shortest_one_ends_the_lease(own: int, theirs: int) -> None:
     """Who answers gives its vote to nobody for as long as its own setting says, whatever the leader's is."""
     lone = leader(options=Options(election_timeout=own, lease_reads=True, clock_drift_ppm=0))
     lone.acknowledge("n2", 11, promise=theirs)
@@ -237,7 +241,8 @@ def test_s49_with_different_election_timeouts_the_shortest_one_ends_the_lease(ow
     assert lone.read(2, lease=True) in ([], [ReadRefused(2, "NOT_LEADER", "")])
 
 
-def test_s49_a_follower_says_for_how_long_it_keeps_its_vote() -> None:
+@pytest.mark.scenario("S49")
+def test_a_follower_says_for_how_long_it_keeps_its_vote() -> None:
     lone = Lone(term=1, options=Options(election_timeout=3 * SECOND))
     assert [answer.promise for answer in lone.append(1, (0, 0))] == [3 * SECOND]  # type: ignore[union-attr]
     assert [answer.promise for answer in lone.append(1, (9, 1))] == [3 * SECOND]  # type: ignore[union-attr]
@@ -276,7 +281,8 @@ def test_a_new_leader_has_a_timeout_to_be_heard() -> None:
     assert lone.raft.role is Role.FOLLOWER
 
 
-def test_s46_after_a_suspend_no_authority_is_trusted_whatever_wakes_the_node() -> None:
+@pytest.mark.scenario("S46")
+def test_after_a_suspend_no_authority_is_trusted_whatever_wakes_the_node() -> None:
     for event in EVENTS.values():
         lone = leader(options=Options(lease_reads=True))
         assert lone.raft.holds_lease(lone.now)
@@ -287,7 +293,8 @@ def test_s46_after_a_suspend_no_authority_is_trusted_whatever_wakes_the_node() -
         assert lone.raft.role is not Role.LEADER
 
 
-def test_s07_leader_whose_disk_is_stalled_gives_up_though_a_quorum_follows() -> None:
+@pytest.mark.scenario("S07")
+def test_leader_whose_disk_is_stalled_gives_up_though_a_quorum_follows() -> None:
     lone = leader()
     lone.propose(b"x")
     for _ in range(11):
@@ -338,7 +345,8 @@ def test_how_old_a_state_may_be() -> None:
     assert follower.raft.stale_age(follower.now) == 7 * MILLISECOND
 
 
-def test_s29_how_old_a_state_may_be_is_not_known_while_it_lacks_what_its_leader_has_committed() -> None:
+@pytest.mark.scenario("S29")
+def test_how_old_a_state_may_be_is_not_known_while_it_lacks_what_its_leader_has_committed() -> None:
     follower = Lone(term=3, log=entries(3))
     follower.append(3, (50, 3), commit=40)
     assert follower.raft.leader == "n2"

@@ -122,6 +122,7 @@ def test_single_voter_leads_and_commits_alone_but_not_before_its_disk() -> None:
     assert lone.raft.role is Role.LEADER
 
 
+@pytest.mark.requirement(19, 29)
 @pytest.mark.parametrize(
     ("last", "granted"),
     [((2, 3), True), ((3, 3), True), ((1, 4), True), ((1, 3), False), ((9, 2), False)],
@@ -135,6 +136,7 @@ def test_vote_only_for_a_log_at_least_as_up_to_date(last: tuple[int, int], grant
     assert lone.receive("n2", PreVote(5, *last, 1)) == [PreVoteResponse(4, granted, 1, "" if granted else "log-behind")]
 
 
+@pytest.mark.requirement(61)
 def test_one_vote_in_a_term_and_again_for_the_same() -> None:
     lone = Lone(term=4)
     lone.receive("n2", RequestVote(5, 0, 0, False))
@@ -258,6 +260,7 @@ def test_node_whose_disk_hangs_does_not_campaign() -> None:
     assert any(isinstance(message, PreVote) for message in lone.take())
 
 
+@pytest.mark.requirement(92)
 def test_timeouts_are_drawn_between_one_and_two() -> None:
     asked: list[tuple[int, int]] = []
     lone = Lone(term=5)

@@ -238,7 +238,8 @@ def test_two_leaders_in_a_term_are_seen() -> None:
 # -- S15, S16, S27 --------------------------------------------------------------------------------------
 
 
-def test_s15_conflicting_entry_at_the_snapshots_index_goes_with_all_that_follows() -> None:
+@pytest.mark.scenario("S15")
+def test_conflicting_entry_at_the_snapshots_index_goes_with_all_that_follows() -> None:
     lone = behind(*[1] * 9, 2, 2, 2)
     part(lone, 0, b"0123456789")
     assert received(lone) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
@@ -247,7 +248,8 @@ def test_s15_conflicting_entry_at_the_snapshots_index_goes_with_all_that_follows
     assert lone.durable() == [AppendEntriesResponse(3, True, 11, 0, 0, 7, SECOND)]
 
 
-def test_s15_log_that_has_the_snapshots_last_entry_keeps_what_follows() -> None:
+@pytest.mark.scenario("S15")
+def test_log_that_has_the_snapshots_last_entry_keeps_what_follows() -> None:
     lone = behind(*[1] * 9, 3, 3, 3)
     part(lone, 0, b"0123456789", PLAIN)
     assert received(lone, PLAIN) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
@@ -256,7 +258,8 @@ def test_s15_log_that_has_the_snapshots_last_entry_keeps_what_follows() -> None:
     assert (lone.raft.commit_index, lone.applied_to, lone.raft.snapshot) == (10, 10, PLAIN)
 
 
-def test_s15_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_them() -> None:
+@pytest.mark.scenario("S15", "S18")
+def test_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_them() -> None:
     """Writes from before the snapshot complete after it (S18)."""
     lone = behind()
     lone.append(3, (0, 0), entries(*[1] * 15))
@@ -270,7 +273,8 @@ def test_s15_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_th
     assert lone.durable(1) == [AppendEntriesResponse(3, True, 11, 0, 0, 7, SECOND)]
 
 
-def test_s16_follower_commits_no_leftover_entries_behind_a_snapshot() -> None:
+@pytest.mark.scenario("S16")
+def test_follower_commits_no_leftover_entries_behind_a_snapshot() -> None:
     lone = behind(*[1] * 19, *[2] * 6)
     snapshot = label(20, 3, size_bytes=1)
     part(lone, 0, b"x", snapshot)
@@ -280,7 +284,8 @@ def test_s16_follower_commits_no_leftover_entries_behind_a_snapshot() -> None:
     assert (lone.raft.commit_index, lone.applied_to, lone.raft.log.last_index) == (20, 0, 20)
 
 
-def test_s16_leftover_entries_that_stay_behind_a_snapshot_are_not_committed_by_it() -> None:
+@pytest.mark.scenario("S16")
+def test_leftover_entries_that_stay_behind_a_snapshot_are_not_committed_by_it() -> None:
     lone = Lone(term=4, log=[*entries(*[1] * 19, 3), *entries(*[3] * 5, start=21)], commit_index=1)
     snapshot = label(20, 3, size_bytes=1)
     part(lone, 0, b"x", snapshot, term=4)
@@ -290,7 +295,8 @@ def test_s16_leftover_entries_that_stay_behind_a_snapshot_are_not_committed_by_i
     assert (lone.raft.commit_index, lone.applied_to) == (20, 20)
 
 
-def test_s27_snapshot_replaces_every_configuration_that_it_covers() -> None:
+@pytest.mark.scenario("S27")
+def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
     """n1 is the scenario's n2: {1,2,3} uncommitted at 12, then a snapshot in which it is a learner."""
     own = Entry(12, 2, EntryKind.CONFIGURATION, 0, encode_configuration(Configuration(THREE)))
     real = Configuration(("n2", "n4", "n5"), learners=("n1",))
@@ -312,8 +318,9 @@ def test_s27_snapshot_replaces_every_configuration_that_it_covers() -> None:
     assert again.raft.role is Role.FOLLOWER
 
 
+@pytest.mark.scenario("S27")
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
-def test_s27_candidate_takes_a_snapshot_and_follows_the_members_in_it(role: Role) -> None:
+def test_candidate_takes_a_snapshot_and_follows_the_members_in_it(role: Role) -> None:
     """Its disk has that snapshot now as its newest; a core with another would offer what is gone."""
     lone = behind()
     part(lone, 0, b"0123456789")
@@ -405,7 +412,8 @@ def test_a_follower_gets_a_snapshot_and_what_follows() -> None:
     assert world.raft("n3").snapshot == world.raft("n1").snapshot
 
 
-def test_s36_slow_snapshot_stops_no_heartbeats() -> None:
+@pytest.mark.scenario("S36")
+def test_slow_snapshot_stops_no_heartbeats() -> None:
     """Every part takes two thirds of a timeout; there are as many as the snapshot has bytes."""
     world = behind_a_snapshot(2 * TIMEOUT // 3)
     term = world.raft("n1").current_term
@@ -429,7 +437,8 @@ def test_s36_slow_snapshot_stops_no_heartbeats() -> None:
     assert len(world.sim.leaders) == 1
 
 
-def test_s36_snapshot_goes_on_where_it_was_cut() -> None:
+@pytest.mark.scenario("S36")
+def test_snapshot_goes_on_where_it_was_cut() -> None:
     """A cut of two timeouts, and then another leader: no byte is sent twice but the one under way."""
     world = behind_a_snapshot()
     offsets: list[int] = []
@@ -447,7 +456,8 @@ def test_s36_snapshot_goes_on_where_it_was_cut() -> None:
     assert len(offsets) - len(set(offsets)) <= 2
 
 
-def test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent() -> None:
+@pytest.mark.scenario("S15")
+def test_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent() -> None:
     """Two are kept. A third would take the one that is being sent away, again and again."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
@@ -470,7 +480,8 @@ def test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_
     assert world.snapshots_taken > taken + 3  # And they go on.
 
 
-def test_s15_exactly_one_snapshot_is_sent() -> None:
+@pytest.mark.scenario("S15")
+def test_exactly_one_snapshot_is_sent() -> None:
     world = behind_a_snapshot()
     sent: set[tuple[str, Snapshot]] = set()
     installed: list[Message] = []

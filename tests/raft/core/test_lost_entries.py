@@ -42,7 +42,8 @@ def refuse(lone: Lone, message: AppendEntries, hint: tuple[int, int], peer: str 
     return lone.raft.out.lost_entries
 
 
-def test_s21_follower_that_refuses_what_it_had_acknowledged_is_reported_and_counts_for_nothing() -> None:
+@pytest.mark.scenario("S21")
+def test_follower_that_refuses_what_it_had_acknowledged_is_reported_and_counts_for_nothing() -> None:
     lone = Lone(term=1, log=entries(1, 1, 1), voters=FIVE)
     lone.become_leader()
     lone.acknowledge("n2", 4)
@@ -62,7 +63,8 @@ def test_s21_follower_that_refuses_what_it_had_acknowledged_is_reported_and_coun
     assert refuse(lone, again, (2, 1)) == [LostEntries("n2", 4, 2)]
 
 
-def test_s21_follower_that_has_it_all_again_counts_again() -> None:
+@pytest.mark.scenario("S21")
+def test_follower_that_has_it_all_again_counts_again() -> None:
     """Its directory was put back as it was."""
     lone = leader(log=3)
     lone.acknowledge("n2", 4)
@@ -77,7 +79,8 @@ def test_s21_follower_that_has_it_all_again_counts_again() -> None:
     assert lone.raft.commit_index == 5
 
 
-def test_s21_late_refusals_are_no_loss() -> None:
+@pytest.mark.scenario("S21")
+def test_late_refusals_are_no_loss() -> None:
     """Whatever was sent before the acknowledgement had come may have been refused before it was given."""
     lone = leader(log=3)
     lone.acknowledge("n2", 3)
@@ -96,7 +99,8 @@ def test_s21_late_refusals_are_no_loss() -> None:
     assert lone.raft.progress["n2"].match_index == 5
 
 
-def test_s21_messages_of_the_moment_in_which_the_acknowledgement_came_prove_nothing() -> None:
+@pytest.mark.scenario("S21")
+def test_messages_of_the_moment_in_which_the_acknowledgement_came_prove_nothing() -> None:
     """Of two that were sent at one time behind one entry, the refused one may be the one that came too early."""
     lone = leader(log=3)
     lone.acknowledge("n2", 4)
@@ -116,7 +120,8 @@ def test_s21_messages_of_the_moment_in_which_the_acknowledgement_came_prove_noth
     assert refuse(lone, question(lone), (4, 2)) == [LostEntries("n2", 5, 4)]
 
 
-def test_s21_a_new_leader_holds_nobody_to_what_an_earlier_one_was_told() -> None:
+@pytest.mark.scenario("S21")
+def test_a_new_leader_holds_nobody_to_what_an_earlier_one_was_told() -> None:
     lone = leader(log=3)
     lone.acknowledge("n2", 4)
     asked = question(lone)
@@ -132,6 +137,7 @@ def test_s21_a_new_leader_holds_nobody_to_what_an_earlier_one_was_told() -> None
 # -- the other way round: what is committed here is not what the leader has ----------------------------
 
 
+@pytest.mark.scenario("S21")
 @pytest.mark.parametrize(
     ("prev", "came"),
     [
@@ -140,7 +146,7 @@ def test_s21_a_new_leader_holds_nobody_to_what_an_earlier_one_was_told() -> None
         ((2, 3), []),  # A heartbeat.
     ],
 )
-def test_s21_a_leader_without_what_is_committed_ends_this_node_and_is_not_followed(
+def test_a_leader_without_what_is_committed_ends_this_node_and_is_not_followed(
     prev: tuple[int, int], came: list[Entry]
 ) -> None:
     """It was elected by a node that had forgotten. To go on as if nothing were would be two histories."""
@@ -151,7 +157,8 @@ def test_s21_a_leader_without_what_is_committed_ends_this_node_and_is_not_follow
     assert lone.raft.log.slice(1, 3) == entries(1, 1, 2)
 
 
-def test_s21_late_and_repeated_entries_below_the_commit_index_are_no_conflict() -> None:
+@pytest.mark.scenario("S21")
+def test_late_and_repeated_entries_below_the_commit_index_are_no_conflict() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2), commit_index=3)
     for start in range(3):
         lone.append(3, (start, [0, 1, 1][start]), entries(1, 1, 2)[start:])

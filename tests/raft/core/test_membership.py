@@ -193,7 +193,8 @@ def test_a_voter_has_been_a_learner_that_was_heard_of_lately_and_has_caught_up()
     assert isinstance(lone.change(Change(VOTER, "n4")), Accepted)
 
 
-def test_s28_a_learner_that_needs_a_snapshot_has_not_caught_up_however_few_entries_it_lacks() -> None:
+@pytest.mark.scenario("S28")
+def test_a_learner_that_needs_a_snapshot_has_not_caught_up_however_few_entries_it_lacks() -> None:
     held = label(6, 3, size_bytes=10)
     lone = Lone(term=3, snapshot=held, previous=(6, 3), options=Options(retained_entries=0))
     lone.become_leader()

@@ -56,7 +56,7 @@ FAULTS = (
         quorum.quorum_value,
         "value = min(value, majority_value(configuration.outgoing, values))",
         "pass",
-        test_scenarios_members.test_s24_joint_entry_is_committed_by_both_majorities_only,
+        test_scenarios_members.test_joint_entry_is_committed_by_both_majorities_only,
     ),
     Fault(
         "two voters change without a joint configuration",
@@ -85,14 +85,14 @@ FAULTS = (
         RaftState.truncate_from,
         "if self._configurations[-1][0] >= index:",
         "if False:",
-        test_scenarios_members.test_s25_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_when_it_is_overwritten,
+        test_scenarios_members.test_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_when_it_is_overwritten,
     ),
     Fault(
         "a restart forgets what is not committed (S25)",
         RaftState.__init__,
         "self._note_configurations(entries)",
         "pass",
-        test_scenarios_members.test_s25_cluster_goes_on_after_a_restart_between_appending_and_committing,
+        test_scenarios_members.test_cluster_goes_on_after_a_restart_between_appending_and_committing,
     ),
     Fault(
         "nobody leaves a joint configuration (S24)",
@@ -120,28 +120,28 @@ FAULTS = (
         membership._not_caught_up,
         "if not progress.heard:",
         "if False:",
-        test_scenarios_members.test_s28_voter_that_never_starts_costs_no_quorum,
+        test_scenarios_members.test_voter_that_never_starts_costs_no_quorum,
     ),
     Fault(
         "a voter that lacks a snapshot (S28)",
         membership._not_caught_up,
         "if progress.match_index < state.log.previous_index:",
         "if False:",
-        test_membership.test_s28_a_learner_that_needs_a_snapshot_has_not_caught_up_however_few_entries_it_lacks,
+        test_membership.test_a_learner_that_needs_a_snapshot_has_not_caught_up_however_few_entries_it_lacks,
     ),
     Fault(
         "a voter that lags (S28)",
         membership._not_caught_up,
         "if behind > state.options.promotion_lag_max:",
         "if False:",
-        test_scenarios_members.test_s28_learner_that_lags_is_promoted_once_it_has_caught_up,
+        test_scenarios_members.test_learner_that_lags_is_promoted_once_it_has_caught_up,
     ),
     Fault(
         "the voters that answer go (S28)",
         membership._not_caught_up,
         "if state.now - quorum_value(after, contacts) >= state.options.election_timeout:",
         "if False:",
-        test_scenarios_members.test_s28_voter_that_answers_does_not_go_while_the_rest_is_silent,
+        test_scenarios_members.test_voter_that_answers_does_not_go_while_the_rest_is_silent,
     ),
     Fault(
         "a removed node with the longest log does not campaign",
@@ -158,7 +158,7 @@ FAULTS = (
         RaftState.reset_log,
         "self._configurations = [(snapshot.configuration_index, snapshot.configuration)]",
         "pass",
-        test_install_snapshot.test_s27_snapshot_replaces_every_configuration_that_it_covers,
+        test_install_snapshot.test_snapshot_replaces_every_configuration_that_it_covers,
     ),
     Fault(
         "nobody tells a removed node (S02)",
@@ -166,7 +166,7 @@ FAULTS = (
         'reason = "removed"',
         'reason = "log-behind"',
         partial(
-            test_scenarios_members.test_s02_node_that_was_demoted_or_removed_while_away_comes_back_quietly,
+            test_scenarios_members.test_node_that_was_demoted_or_removed_while_away_comes_back_quietly,
             configuration.ChangeKind.REMOVE,
         ),
     ),
@@ -182,7 +182,7 @@ FAULTS = (
         election.handle_request_vote,
         "    if not reason and state.voted_for not in",
         "    reason = reason or ('' if state.is_voter else 'no-voter')\n    if not reason and state.voted_for not in",
-        test_scenarios_members.test_s26_voter_that_does_not_know_that_it_is_one_votes,
+        test_scenarios_members.test_voter_that_does_not_know_that_it_is_one_votes,
     ),
     Fault(
         "a removed member is forgotten before it has heard of it",
@@ -225,14 +225,14 @@ FAULTS = (
         election.handle_timeout_now,
         "campaign(state, transfer=True)",
         "start_election(state)",
-        partial(test_transfer.test_s08_transfer_under_steady_writes, 0),
+        partial(test_transfer.test_transfer_under_steady_writes, 0),
     ),
     Fault(
         "the target does not say why it asks (S08)",
         election.handle_timeout_now,
         "campaign(state, transfer=True)",
         "campaign(state, transfer=False)",
-        partial(test_transfer.test_s08_transfer_under_steady_writes, 0),
+        partial(test_transfer.test_transfer_under_steady_writes, 0),
     ),
     Fault(
         "a transfer outlives its term",
@@ -254,7 +254,7 @@ FAULTS = (
         read_index._take,
         "if state.commit_index >= state.term_start_index else 0",
         "",
-        test_read_index.test_s29_read_waits_for_the_no_op_of_the_new_leaders_term,
+        test_read_index.test_read_waits_for_the_no_op_of_the_new_leaders_term,
     ),
     Fault(
         "learners confirm reads",
@@ -282,7 +282,7 @@ FAULTS = (
         read_index.lease_allows_reads,
         "and state.commit_index >= state.term_start_index",
         "",
-        test_read_index.test_s29_no_lease_before_the_no_op_is_committed,
+        test_read_index.test_no_lease_before_the_no_op_is_committed,
     ),
     Fault(
         "a lease twice as long",
@@ -318,21 +318,21 @@ FAULTS = (
         install_snapshot.snapshot_received,
         "elif state.log.matches(snapshot.last_index, snapshot.last_term):",
         "elif snapshot.last_index <= state.log.last_index:",
-        test_install_snapshot.test_s15_conflicting_entry_at_the_snapshots_index_goes_with_all_that_follows,
+        test_install_snapshot.test_conflicting_entry_at_the_snapshots_index_goes_with_all_that_follows,
     ),
     Fault(
         "a snapshot drops a log that agrees with it (S15)",
         install_snapshot.snapshot_received,
         "elif state.log.matches(snapshot.last_index, snapshot.last_term):",
         "elif False:",
-        test_install_snapshot.test_s15_log_that_has_the_snapshots_last_entry_keeps_what_follows,
+        test_install_snapshot.test_log_that_has_the_snapshots_last_entry_keeps_what_follows,
     ),
     Fault(
         "writes from before a snapshot count for what follows it (S18)",
         RaftState.reset_log,
         "write.last_index = 0",
         "pass",
-        test_install_snapshot.test_s15_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_them,
+        test_install_snapshot.test_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_them,
     ),
     Fault(
         "the log is not told of a snapshot after a crash (S15)",
@@ -340,7 +340,7 @@ FAULTS = (
         "superseded = snapshot is not None and not self.log.matches(snapshot.last_index, snapshot.last_term)",
         "superseded = False",
         partial(
-            test_snapshots.test_s15_snapshot_that_the_log_was_not_told_of_replaces_it_at_the_start,
+            test_snapshots.test_snapshot_that_the_log_was_not_told_of_replaces_it_at_the_start,
             (1,) * 4,
         ),
     ),
@@ -349,14 +349,14 @@ FAULTS = (
         snapshot.want_snapshot,
         "label_at(state, applied)",
         "label_at(state, state.log.last_index)",
-        test_snapshots.test_s19_label_is_that_of_the_applied_index_and_not_of_a_later_one,
+        test_snapshots.test_label_is_that_of_the_applied_index_and_not_of_a_later_one,
     ),
     Fault(
         "a label with members of later (S19)",
         snapshot.label_at,
         "state.configuration_at(index)",
         "state._configurations[-1]",
-        test_snapshots.test_s19_label_is_that_of_the_applied_index_and_not_of_a_later_one,
+        test_snapshots.test_label_is_that_of_the_applied_index_and_not_of_a_later_one,
     ),
     Fault(
         "a label with no members",
@@ -377,7 +377,7 @@ FAULTS = (
         snapshot.ask_for_snapshot,
         "and not is_sending_older_snapshot(state)",
         "",
-        test_install_snapshot.test_s15_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent,
+        test_install_snapshot.test_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent,
     ),
     Fault(
         "a follower that does not get on holds up snapshots (S11)",
@@ -433,7 +433,7 @@ FAULTS = (
         leading.leader_tick,
         "if state.now - progress.sent_at >= interval // 2:",
         "if state.now - progress.sent_at >= interval // 2 and progress.state is not ProgressState.SNAPSHOT:",
-        test_install_snapshot.test_s36_slow_snapshot_stops_no_heartbeats,
+        test_install_snapshot.test_slow_snapshot_stops_no_heartbeats,
     ),
     Fault(
         "a refusal ends a snapshot",
@@ -477,7 +477,7 @@ FAULTS = (
         "and type(event) is not Receive and self.lost_quorum()",
         "and type(event) is Tick and self.lost_quorum()",
         partial(
-            test_authority.test_s30_leader_without_a_quorum_gives_up_at_whatever_comes_first,
+            test_authority.test_leader_without_a_quorum_gives_up_at_whatever_comes_first,
             test_authority.EVENTS["proposal"],
         ),
     ),
@@ -494,7 +494,7 @@ FAULTS = (
         " or state.lost_quorum()",
         "",
         partial(
-            test_authority.test_s30_message_that_does_not_help_renews_nobody_and_the_timer_ends_it,
+            test_authority.test_message_that_does_not_help_renews_nobody_and_the_timer_ends_it,
             test_authority.MESSAGES["old answer"],
         ),
     ),
@@ -504,7 +504,7 @@ FAULTS = (
         " and not state.lost_quorum()",
         "",
         partial(
-            test_authority.test_s30_message_that_does_not_help_renews_nobody_and_the_timer_ends_it,
+            test_authority.test_message_that_does_not_help_renews_nobody_and_the_timer_ends_it,
             test_authority.MESSAGES["refusal"],
         ),
     ),
@@ -514,7 +514,7 @@ FAULTS = (
         "if state.lost_quorum():",
         "if False:",
         partial(
-            test_authority.test_s30_message_that_does_not_help_renews_nobody_and_the_timer_ends_it,
+            test_authority.test_message_that_does_not_help_renews_nobody_and_the_timer_ends_it,
             test_authority.MESSAGES["read of a follower"],
         ),
     ),
@@ -530,7 +530,7 @@ FAULTS = (
         membership.configuration_committed,
         " or state.lost_quorum()",
         "",
-        test_authority.test_s30_joint_configuration_is_not_left_without_a_quorum,
+        test_authority.test_joint_configuration_is_not_left_without_a_quorum,
     ),
 )
 

@@ -77,6 +77,7 @@ def run(seed):
     return world
 
 
+@pytest.mark.requirement(23)
 @pytest.mark.endure
 def test_seeds():
     worlds = [run(seed) for seed in range(6)]

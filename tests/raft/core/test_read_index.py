@@ -140,7 +140,9 @@ def test_a_node_without_a_leader_refuses_and_a_leader_that_gives_up_does_too() -
 # -- S29, S30, S44 --------------------------------------------------------------------------------------
 
 
-def test_s29_read_waits_for_the_no_op_of_the_new_leaders_term() -> None:
+@pytest.mark.scenario("S29")
+@pytest.mark.requirement(33)
+def test_read_waits_for_the_no_op_of_the_new_leaders_term() -> None:
     """The cluster has committed 9, the new leader knows of 7."""
     lone = Lone(term=2, log=entries(*[1] * 9), commit_index=7)
     lone.become_leader()
@@ -154,7 +156,8 @@ def test_s29_read_waits_for_the_no_op_of_the_new_leaders_term() -> None:
     assert lone.reads == [ReadReady(1, 10)]
 
 
-def test_s29_no_lease_before_the_no_op_is_committed() -> None:
+@pytest.mark.scenario("S29")
+def test_no_lease_before_the_no_op_is_committed() -> None:
     lone = Lone(term=2, log=entries(*[1] * 9), commit_index=7, options=LEASES)
     lone.become_leader()
     lone.acknowledge("n2", 0)
@@ -165,7 +168,8 @@ def test_s29_no_lease_before_the_no_op_is_committed() -> None:
     assert lone.read(2, lease=True) == [ReadReady(2, 10)]
 
 
-def test_s30_cut_off_leader_answers_no_read() -> None:
+@pytest.mark.scenario("S30")
+def test_cut_off_leader_answers_no_read() -> None:
     world = Cluster(FIVE, seed=1, options=QUICK)
     world.elect("n1")
     world.run_for(TIMEOUT)
@@ -186,8 +190,9 @@ def test_s30_cut_off_leader_answers_no_read() -> None:
     assert world.reads_ready == 1
 
 
+@pytest.mark.scenario("S44")
 @pytest.mark.parametrize("how", ["higher term", "step down", "no quorum", "own disk stalls", "storage fails"])
-def test_s44_everything_that_waits_for_a_leader_ends_with_its_office(how: str) -> None:
+def test_everything_that_waits_for_a_leader_ends_with_its_office(how: str) -> None:
     """Five proposals, two reads, a read for a follower, a transfer and a change of members."""
     lone = leader(voters=FIVE)
     lone.change(Change(ChangeKind.ADD_LEARNER, "n6"))
@@ -219,7 +224,8 @@ def test_s44_everything_that_waits_for_a_leader_ends_with_its_office(how: str) -
     assert lone.raft.log.last_index == 7
 
 
-def test_s44_a_thousand_step_downs_leave_nothing_behind() -> None:
+@pytest.mark.scenario("S44")
+def test_a_thousand_step_downs_leave_nothing_behind() -> None:
     lone = Lone(term=1)
     for number in range(1000):
         lone.become_leader()

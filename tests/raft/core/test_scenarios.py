@@ -52,7 +52,8 @@ def write_to(world: Cluster, name: str, *data: bytes) -> int:
 # -- S01 ------------------------------------------------------------------------------------------
 
 
-def test_s01_pre_vote_grant_of_a_node_left_behind_counts() -> None:
+@pytest.mark.scenario("S01")
+def test_pre_vote_grant_of_a_node_left_behind_counts() -> None:
     lone = Lone(term=5, log=entries(1, 5))
     lone.campaign()
     (question, _) = lone.take()
@@ -62,13 +63,15 @@ def test_s01_pre_vote_grant_of_a_node_left_behind_counts() -> None:
     assert (lone.raft.role, lone.raft.current_term) == (Role.CANDIDATE, 6)
 
 
-def test_s01_granting_a_pre_vote_leaves_the_term_alone() -> None:
+@pytest.mark.scenario("S01")
+def test_granting_a_pre_vote_leaves_the_term_alone() -> None:
     lone = Lone(term=1)
     assert lone.receive("n3", PreVote(6, 9, 5, 77)) == [PreVoteResponse(1, True, 77, "")]
     assert (lone.raft.current_term, lone.raft.voted_for, lone.writes) == (1, "", [])
 
 
-def test_s01_leader_within_five_timeouts_with_a_node_left_behind() -> None:
+@pytest.mark.scenario("S01")
+def test_leader_within_five_timeouts_with_a_node_left_behind() -> None:
     world = cluster()
     world.elect("n2")
     world.isolate("n3")
@@ -93,7 +96,9 @@ def test_s01_leader_within_five_timeouts_with_a_node_left_behind() -> None:
 # -- S02 (removal needs membership changes; the term part is the core's) -----------------------------
 
 
-def test_s02_isolated_node_keeps_its_term_and_returns_quietly() -> None:
+@pytest.mark.scenario("S02")
+@pytest.mark.requirement(83)
+def test_isolated_node_keeps_its_term_and_returns_quietly() -> None:
     world = cluster()
     world.elect("n1")
     world.isolate("n3")
@@ -107,7 +112,8 @@ def test_s02_isolated_node_keeps_its_term_and_returns_quietly() -> None:
     assert log_of(world, "n3") == [b"x"]
 
 
-def test_s02_node_with_a_high_term_and_no_way_to_hear_costs_the_leader_nothing() -> None:
+@pytest.mark.scenario("S02")
+def test_node_with_a_high_term_and_no_way_to_hear_costs_the_leader_nothing() -> None:
     lone = Lone(term=3, log=entries(3))
     lone.append(3, (1, 3), source="n2")
     answer = lone.receive("n3", RequestVote(40, 9, 3, False))
@@ -122,7 +128,8 @@ def test_s02_node_with_a_high_term_and_no_way_to_hear_costs_the_leader_nothing()
 # -- S03 ------------------------------------------------------------------------------------------
 
 
-def test_s03_term_is_never_below_the_logs() -> None:
+@pytest.mark.scenario("S03")
+def test_term_is_never_below_the_logs() -> None:
     lone = Lone(term=2, voted_for="n3", log=entries(1, 2, 5))
     assert (lone.raft.current_term, lone.raft.voted_for) == (5, "")
     lone.campaign()
@@ -133,7 +140,8 @@ def test_s03_term_is_never_below_the_logs() -> None:
     assert lone.writes[0].hard_state == HardState(5, "")
 
 
-def test_s03_staggered_cold_start_keeps_what_was_acknowledged() -> None:
+@pytest.mark.scenario("S03")
+def test_staggered_cold_start_keeps_what_was_acknowledged() -> None:
     world = cluster()
     for _ in range(5):
         world.elect()
@@ -158,7 +166,9 @@ def test_s03_staggered_cold_start_keeps_what_was_acknowledged() -> None:
 # -- S05 ------------------------------------------------------------------------------------------
 
 
-def test_s05_vote_reply_waits_for_the_vote() -> None:
+@pytest.mark.scenario("S05")
+@pytest.mark.requirement(29)
+def test_vote_reply_waits_for_the_vote() -> None:
     lone = Lone(term=4)
     assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []
     assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []  # A repetition is no way around it.
@@ -172,7 +182,8 @@ def test_s05_vote_reply_waits_for_the_vote() -> None:
     assert saved.receive("n3", RequestVote(5, 0, 0, False)) == [RequestVoteResponse(5, False, "already-voted")]
 
 
-def test_s05_append_reply_waits_for_its_entries() -> None:
+@pytest.mark.scenario("S05")
+def test_append_reply_waits_for_its_entries() -> None:
     lone = Lone(term=1)
     assert lone.append(1, (0, 0), entries(1, 1)) == []
     assert lone.append(1, (2, 1), entries(1, start=3)) == []
@@ -180,14 +191,16 @@ def test_s05_append_reply_waits_for_its_entries() -> None:
     assert lone.durable(1) == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
 
 
-def test_s05_candidates_first_request_waits_for_its_own_vote() -> None:
+@pytest.mark.scenario("S05")
+def test_candidates_first_request_waits_for_its_own_vote() -> None:
     lone = Lone(term=4)
     lone.become_candidate()
     assert lone.take() == []
     assert lone.durable() == [RequestVote(5, 0, 0, False), RequestVote(5, 0, 0, False)]
 
 
-def test_s05_nothing_is_said_in_a_term_that_is_not_saved() -> None:
+@pytest.mark.scenario("S05")
+def test_nothing_is_said_in_a_term_that_is_not_saved() -> None:
     lone = Lone(term=4, log=entries(4))
     assert lone.append(9, (0, 0)) == []  # An empty append depends on no entry, but on the term.
     assert lone.receive("n3", PreVote(4, 0, 0, 3)) == []
@@ -197,7 +210,9 @@ def test_s05_nothing_is_said_in_a_term_that_is_not_saved() -> None:
 # -- S06 ------------------------------------------------------------------------------------------
 
 
-def test_s06_votes_are_counted_by_voter_term_and_phase() -> None:
+@pytest.mark.scenario("S06")
+@pytest.mark.requirement(18)
+def test_votes_are_counted_by_voter_term_and_phase() -> None:
     lone = Lone(voters=FIVE, term=1)
     lone.campaign()
     question = lone.visible[0].message
@@ -219,7 +234,8 @@ def test_s06_votes_are_counted_by_voter_term_and_phase() -> None:
     assert lone.raft.role is Role.LEADER
 
 
-def test_s06_the_first_answer_of_a_voter_stands() -> None:
+@pytest.mark.scenario("S06")
+def test_the_first_answer_of_a_voter_stands() -> None:
     lone = Lone(voters=FIVE, term=1)
     lone.become_candidate()
     lone.durable()
@@ -232,7 +248,8 @@ def test_s06_the_first_answer_of_a_voter_stands() -> None:
 # -- S07 ------------------------------------------------------------------------------------------
 
 
-def test_s07_leader_with_a_hung_disk_is_replaced() -> None:
+@pytest.mark.scenario("S07")
+def test_leader_with_a_hung_disk_is_replaced() -> None:
     world = cluster()
     world.elect("n1")
     write_to(world, "n1", b"before")
@@ -254,7 +271,8 @@ def test_s07_leader_with_a_hung_disk_is_replaced() -> None:
     assert log_of(world, "n1") == log_of(world, leader)
 
 
-def test_s07_short_stall_causes_no_election() -> None:
+@pytest.mark.scenario("S07")
+def test_short_stall_causes_no_election() -> None:
     world = cluster()
     world.elect("n1")
     world.sim.hang_syncs("n1")
@@ -269,7 +287,8 @@ def test_s07_short_stall_causes_no_election() -> None:
 # -- S12 ------------------------------------------------------------------------------------------
 
 
-def test_s12_first_storage_failure_is_final() -> None:
+@pytest.mark.scenario("S12")
+def test_first_storage_failure_is_final() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.propose(b"x")
@@ -287,7 +306,8 @@ def test_s12_first_storage_failure_is_final() -> None:
     assert not lone.raft.holds_lease(lone.now)
 
 
-def test_s12_failed_leader_is_replaced_and_its_file_decides() -> None:
+@pytest.mark.scenario("S12")
+def test_failed_leader_is_replaced_and_its_file_decides() -> None:
     world = cluster()
     world.elect("n1")
     world.sim.hang_syncs("n1")
@@ -309,7 +329,8 @@ def test_s12_failed_leader_is_replaced_and_its_file_decides() -> None:
 # -- S13 ------------------------------------------------------------------------------------------
 
 
-def test_s13_acknowledged_entry_survives_power_loss_and_a_pause() -> None:
+@pytest.mark.scenario("S13")
+def test_acknowledged_entry_survives_power_loss_and_a_pause() -> None:
     world = cluster()
     world.elect("n1")
     world.cut("n1", "n3")
@@ -322,7 +343,8 @@ def test_s13_acknowledged_entry_survives_power_loss_and_a_pause() -> None:
     assert log_of(world, "n3") == [b"X"]
 
 
-def test_s13_leaders_own_copy_counts_only_when_durable() -> None:
+@pytest.mark.scenario("S13")
+def test_leaders_own_copy_counts_only_when_durable() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.propose(b"x")
@@ -332,7 +354,8 @@ def test_s13_leaders_own_copy_counts_only_when_durable() -> None:
     assert (lone.raft.commit_index, lone.applied_to) == (2, 2)
 
 
-def test_s13_heartbeat_answer_claims_only_what_is_durable() -> None:
+@pytest.mark.scenario("S13")
+def test_heartbeat_answer_claims_only_what_is_durable() -> None:
     lone = Lone(term=1)
     lone.append(1, (0, 0), entries(1, 1, 1))
     assert lone.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 0, 0, 0, 7, SECOND)]
@@ -340,7 +363,8 @@ def test_s13_heartbeat_answer_claims_only_what_is_durable() -> None:
     assert lone.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
 
 
-def test_s13_committed_by_the_others_is_applied_only_when_durable_here() -> None:
+@pytest.mark.scenario("S13")
+def test_committed_by_the_others_is_applied_only_when_durable_here() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.propose(b"x")
@@ -354,14 +378,16 @@ def test_s13_committed_by_the_others_is_applied_only_when_durable_here() -> None
 # -- S16 ------------------------------------------------------------------------------------------
 
 
-def test_s16_follower_commits_no_leftover_entries() -> None:
+@pytest.mark.scenario("S16")
+def test_follower_commits_no_leftover_entries() -> None:
     lone = Lone(term=2, log=entries(*[1] * 19, *[2] * 6), commit_index=20)  # 21..25:2 are leftovers.
     lone.append(3, (20, 2), commit=26)
     lone.durable()
     assert (lone.raft.commit_index, lone.applied_to) == (20, 20)
 
 
-def test_s16_commit_stops_at_what_the_message_proved() -> None:
+@pytest.mark.scenario("S16")
+def test_commit_stops_at_what_the_message_proved() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2, 2))
     lone.append(3, (1, 1), entries(1, start=2), commit=4)
     assert lone.raft.commit_index == 2
@@ -372,7 +398,8 @@ def test_s16_commit_stops_at_what_the_message_proved() -> None:
 # -- S17 ------------------------------------------------------------------------------------------
 
 
-def test_s17_late_append_of_a_prefix_shortens_nothing() -> None:
+@pytest.mark.scenario("S17")
+def test_late_append_of_a_prefix_shortens_nothing() -> None:
     lone = Lone(term=1, log=entries(1, 1))
     assert lone.append(1, (0, 0), entries(1)) == [AppendEntriesResponse(1, True, 1, 0, 0, 7, SECOND)]
     assert (lone.raft.log.last_index, lone.writes) == (2, [])
@@ -380,7 +407,8 @@ def test_s17_late_append_of_a_prefix_shortens_nothing() -> None:
     assert lone.writes == []
 
 
-def test_s17_conflict_removes_the_entry_and_everything_after_it() -> None:
+@pytest.mark.scenario("S17")
+def test_conflict_removes_the_entry_and_everything_after_it() -> None:
     lone = Lone(term=2, log=entries(1, 1, 1, 2))
     lone.append(3, (1, 1), [entry(2, 3)])
     (write,) = lone.writes
@@ -389,14 +417,16 @@ def test_s17_conflict_removes_the_entry_and_everything_after_it() -> None:
     assert lone.durable() == [AppendEntriesResponse(3, True, 2, 0, 0, 7, SECOND)]
 
 
-def test_s17_known_entries_before_a_conflict_are_not_written_again() -> None:
+@pytest.mark.scenario("S17")
+def test_known_entries_before_a_conflict_are_not_written_again() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2, 2))
     lone.append(3, (0, 0), [*entries(1, 1), entry(3, 3)])
     (write,) = lone.writes
     assert (write.truncate_from, write.entries) == (3, [entry(3, 3)])
 
 
-def test_s17_committed_entries_cannot_be_truncated() -> None:
+@pytest.mark.scenario("S17")
+def test_committed_entries_cannot_be_truncated() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(AssertionError, match="committed"):
         lone.raft.truncate_from(2)
@@ -409,7 +439,8 @@ def test_s17_committed_entries_cannot_be_truncated() -> None:
 # -- S18 ------------------------------------------------------------------------------------------
 
 
-def test_s18_completion_of_an_overwritten_write_says_nothing_about_its_replacement() -> None:
+@pytest.mark.scenario("S18")
+def test_completion_of_an_overwritten_write_says_nothing_about_its_replacement() -> None:
     lone = Lone(term=1)
     lone.append(1, (0, 0), entries(1, 1, 1))
     lone.append(2, (0, 0), entries(2, 2, 2), source="n3")
@@ -426,7 +457,8 @@ def test_s18_completion_of_an_overwritten_write_says_nothing_about_its_replaceme
     assert lone.writes[1].truncate_from == 1
 
 
-def test_s18_partial_overwrite() -> None:
+@pytest.mark.scenario("S18")
+def test_partial_overwrite() -> None:
     lone = Lone(term=1)
     lone.append(1, (0, 0), entries(1, 1, 1))
     lone.append(2, (1, 1), entries(2, start=2), source="n3")
@@ -439,7 +471,8 @@ def test_s18_partial_overwrite() -> None:
 # -- S22 ------------------------------------------------------------------------------------------
 
 
-def test_s22_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
+@pytest.mark.scenario("S22")
+def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
     """Figure 3.7: S1 leads term 4 with 2:2 on S1, S2 and now S3."""
     lone = Lone(voters=FIVE, term=3, log=entries(1, 2), commit_index=1)
     lone.become_leader()
@@ -456,7 +489,9 @@ def test_s22_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
 # -- S30 ------------------------------------------------------------------------------------------
 
 
-def test_s30_leader_without_a_quorum_gives_up_and_falls_silent() -> None:
+@pytest.mark.scenario("S30")
+@pytest.mark.requirement(27, 67)
+def test_leader_without_a_quorum_gives_up_and_falls_silent() -> None:
     world = cluster("n1", "n2", "n3", "n4", "n5")
     world.elect("n1")
     clock = world.clock("n1") - world.now
@@ -477,7 +512,9 @@ def test_s30_leader_without_a_quorum_gives_up_and_falls_silent() -> None:
     assert log_of(world, "n1") == []
 
 
-def test_s30_answers_that_do_not_come_back_cost_the_leader_its_authority() -> None:
+@pytest.mark.scenario("S30")
+@pytest.mark.requirement(118, 119)
+def test_answers_that_do_not_come_back_cost_the_leader_its_authority() -> None:
     """One way only: the followers hear the leader, it does not hear them."""
     world = cluster()
     world.elect("n1")
@@ -487,7 +524,8 @@ def test_s30_answers_that_do_not_come_back_cost_the_leader_its_authority() -> No
     assert world.raft("n1").role is Role.FOLLOWER
 
 
-def test_s30_no_lease_before_a_quorum_has_followed_in_this_term() -> None:
+@pytest.mark.scenario("S30")
+def test_no_lease_before_a_quorum_has_followed_in_this_term() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     assert not lone.raft.holds_lease(lone.now)  # Votes only: nobody refuses a rival for them.
@@ -497,7 +535,9 @@ def test_s30_no_lease_before_a_quorum_has_followed_in_this_term() -> None:
     assert not lone.raft.holds_lease(lone.now + lone.raft.options.election_timeout)
 
 
-def test_s30_lease_counts_from_the_question_not_from_the_answer() -> None:
+@pytest.mark.scenario("S30")
+@pytest.mark.requirement(20, 41)
+def test_lease_counts_from_the_question_not_from_the_answer() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.now += SECOND // 4
@@ -510,7 +550,8 @@ def test_s30_lease_counts_from_the_question_not_from_the_answer() -> None:
     assert not lone.raft.holds_lease(asked + SECOND)
 
 
-def test_s30_follower_refuses_votes_as_long_as_its_leader_may_count_on_it() -> None:
+@pytest.mark.scenario("S30")
+def test_follower_refuses_votes_as_long_as_its_leader_may_count_on_it() -> None:
     lone = Lone(term=1, log=entries(1))
     lone.append(1, (1, 1), source="n2")
     lone.now += SECOND - 1
@@ -528,7 +569,8 @@ def test_s30_follower_refuses_votes_as_long_as_its_leader_may_count_on_it() -> N
 # -- S31 ------------------------------------------------------------------------------------------
 
 
-def test_s31_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
+@pytest.mark.scenario("S31")
+def test_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
     world = cluster()
     world.elect("n1")
     world.run_for(TIMEOUT)
@@ -552,7 +594,9 @@ def test_s31_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
 # -- S46 ------------------------------------------------------------------------------------------
 
 
-def test_s46_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
+@pytest.mark.scenario("S46")
+@pytest.mark.requirement(39, 40, 116)
+def test_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     hour = 3600 * SECOND
@@ -568,7 +612,9 @@ def test_s46_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
     assert [item.time_ns for item in other.raft.log.slice(2, 3)] == [10 * hour, 10 * hour]
 
 
-def test_s46_no_lease_and_no_authority_after_a_suspend() -> None:
+@pytest.mark.scenario("S46")
+@pytest.mark.requirement(115)
+def test_no_lease_and_no_authority_after_a_suspend() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.acknowledge("n2", 1)
@@ -580,7 +626,9 @@ def test_s46_no_lease_and_no_authority_after_a_suspend() -> None:
     assert not any(isinstance(message, AppendEntries) for message in lone.take())
 
 
-def test_s46_an_event_stamped_earlier_turns_no_clock_back() -> None:
+@pytest.mark.scenario("S46")
+@pytest.mark.requirement(117)
+def test_an_event_stamped_earlier_turns_no_clock_back() -> None:
     lone = Lone(term=1)
     now = lone.now
     lone.now -= SECOND
@@ -588,7 +636,8 @@ def test_s46_an_event_stamped_earlier_turns_no_clock_back() -> None:
     assert (lone.raft.now, lone.raft.last_leader_contact) == (now, now)
 
 
-def test_s46_timeouts_of_150_ms_work_as_written() -> None:
+@pytest.mark.scenario("S46")
+def test_timeouts_of_150_ms_work_as_written() -> None:
     world = cluster()
     world.elect("n1")
     world.run_for(100 * TIMEOUT)

@@ -39,8 +39,9 @@ def configured(index: int, term: int, configuration: Configuration) -> Entry:
 # -- S02 ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S02")
 @pytest.mark.parametrize("change", [LEARNER, REMOVE])
-def test_s02_node_that_was_demoted_or_removed_while_away_comes_back_quietly(change: ChangeKind) -> None:
+def test_node_that_was_demoted_or_removed_while_away_comes_back_quietly(change: ChangeKind) -> None:
     world = cluster()
     for _ in range(2):
         world.elect("n1")
@@ -68,7 +69,8 @@ def test_s02_node_that_was_demoted_or_removed_while_away_comes_back_quietly(chan
         assert spoken == []
 
 
-def test_s02_removed_node_that_hears_of_it_stops_by_itself() -> None:
+@pytest.mark.scenario("S02")
+def test_removed_node_that_hears_of_it_stops_by_itself() -> None:
     world = cluster()
     world.elect("n1")
     commit(world, "n1", world.change("n1", Change(REMOVE, "n3")))
@@ -84,7 +86,8 @@ def test_s02_removed_node_that_hears_of_it_stops_by_itself() -> None:
 # -- S23 ------------------------------------------------------------------------------------------------
 
 
-def test_s23_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
+@pytest.mark.scenario("S23")
+def test_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
     world = Cluster(("n1", "n2", "n3", "n4"), seed=3, options=QUICK)
     world.add("n5")
     world.elect("n1")
@@ -180,11 +183,12 @@ def cut_off(world: Cluster) -> None:
     world.after(3 * TIMEOUT, world.heal)
 
 
+@pytest.mark.scenario("S24")
 @pytest.mark.parametrize(
     "trouble", [kill, *(pytest.param(each, marks=pytest.mark.endure) for each in (depose, cut_off))]
 )
 @pytest.mark.endure
-def test_s24_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Callable[[Cluster], None]) -> None:
+def test_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Callable[[Cluster], None]) -> None:
     """At every step of the change. The world sees to it that both majorities have the joint entry on their
     disks before it counts, and that there is one change at a time."""
     steps = steps_of_a_replacement()
@@ -212,7 +216,8 @@ def test_s24_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble
     assert (OLD in ends) is (trouble is not depose)
 
 
-def test_s24_joint_entry_is_committed_by_both_majorities_only() -> None:
+@pytest.mark.scenario("S24")
+def test_joint_entry_is_committed_by_both_majorities_only() -> None:
     for silent in (("n2", "n3"), ("n4", "n5")):
         world = replacing()
         index = world.raft("n1").log.last_index
@@ -226,7 +231,8 @@ def test_s24_joint_entry_is_committed_by_both_majorities_only() -> None:
         assert world.leader() not in together
 
 
-def test_s24_second_exit_is_refused_with_an_answer() -> None:
+@pytest.mark.scenario("S24")
+def test_second_exit_is_refused_with_an_answer() -> None:
     world = cluster()
     world.elect("n1")
     commit(world, "n1", world.change("n1", Change(REMOVE, "n3"), transition=Transition.EXPLICIT))
@@ -243,7 +249,8 @@ def test_s24_second_exit_is_refused_with_an_answer() -> None:
 # -- S25 ------------------------------------------------------------------------------------------------
 
 
-def test_s25_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_when_it_is_overwritten() -> None:
+@pytest.mark.scenario("S25")
+def test_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_when_it_is_overwritten() -> None:
     five = Configuration(FIVE)
     log = [*entries(1, 1), configured(3, 1, five)]
     lone = Lone(term=1, log=log, commit_index=2)
@@ -259,7 +266,8 @@ def test_s25_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_wh
     assert Lone(term=3, log=lone.raft.log.slice(1, 3)).raft.configuration == Configuration(THREE)
 
 
-def test_s25_cluster_goes_on_after_a_restart_between_appending_and_committing() -> None:
+@pytest.mark.scenario("S25")
+def test_cluster_goes_on_after_a_restart_between_appending_and_committing() -> None:
     world = cluster()
     world.add("n4")
     world.elect("n1")
@@ -282,7 +290,8 @@ def test_s25_cluster_goes_on_after_a_restart_between_appending_and_committing() 
 # -- S26 ------------------------------------------------------------------------------------------------
 
 
-def test_s26_voter_that_does_not_know_that_it_is_one_votes() -> None:
+@pytest.mark.scenario("S26")
+def test_voter_that_does_not_know_that_it_is_one_votes() -> None:
     """n4 and n5 were promoted, but n4 missed its own; n1 and n2 die: n3, n4 and n5 are a quorum."""
     world = cluster()
     world.elect("n1")
@@ -308,7 +317,8 @@ def test_s26_voter_that_does_not_know_that_it_is_one_votes() -> None:
 # -- S28 ------------------------------------------------------------------------------------------------
 
 
-def test_s28_voter_that_never_starts_costs_no_quorum() -> None:
+@pytest.mark.scenario("S28")
+def test_voter_that_never_starts_costs_no_quorum() -> None:
     world = cluster()
     world.elect("n1")
     world.run_for(TIMEOUT)
@@ -324,7 +334,8 @@ def test_s28_voter_that_never_starts_costs_no_quorum() -> None:
     assert world.leader() == "n1"
 
 
-def test_s28_learner_that_lags_is_promoted_once_it_has_caught_up() -> None:
+@pytest.mark.scenario("S28")
+def test_learner_that_lags_is_promoted_once_it_has_caught_up() -> None:
     world = Cluster(THREE, seed=1, options=replace(QUICK, promotion_lag_max=3, append_bytes_max=1, in_flight_max=1))
     world.elect("n1")
     for number in range(20):
@@ -341,7 +352,8 @@ def test_s28_learner_that_lags_is_promoted_once_it_has_caught_up() -> None:
     assert world.raft("n4").log.last_index >= 22
 
 
-def test_s28_voter_that_answers_does_not_go_while_the_rest_is_silent() -> None:
+@pytest.mark.scenario("S28")
+def test_voter_that_answers_does_not_go_while_the_rest_is_silent() -> None:
     world = cluster()
     world.elect("n1")
     world.crash("n3")

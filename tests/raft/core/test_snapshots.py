@@ -121,7 +121,8 @@ def test_a_node_that_joins_labels_nothing_before_it_knows_the_members() -> None:
 # -- labels ---------------------------------------------------------------------------------------------
 
 
-def test_s19_label_is_that_of_the_applied_index_and_not_of_a_later_one() -> None:
+@pytest.mark.scenario("S19")
+def test_label_is_that_of_the_applied_index_and_not_of_a_later_one() -> None:
     """Terms, times and members go on while the state is captured; the label does not."""
     lone = Lone(term=1, options=EVERY_FIVE)
     changed = Entry(3, 1, EntryKind.CONFIGURATION, 30, encode_configuration(FOUR))
@@ -326,8 +327,9 @@ def test_cluster_time_goes_on_from_a_snapshot_behind_which_there_is_nothing() ->
     assert [item.time_ns for item in lone.raft.log.slice(7, 8)] == [600, 600]
 
 
+@pytest.mark.scenario("S15")
 @pytest.mark.parametrize("terms", [(1,) * 4, (1,) * 8])
-def test_s15_snapshot_that_the_log_was_not_told_of_replaces_it_at_the_start(
+def test_snapshot_that_the_log_was_not_told_of_replaces_it_at_the_start(
     terms: tuple[int, ...],
 ) -> None:
     """The power went in between: the log is too short, or conflicts at the snapshot's last index."""

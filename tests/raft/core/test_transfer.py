@@ -49,6 +49,7 @@ def test_a_target_that_has_everything_is_told_at_once() -> None:
     assert lone.take("n2") == [TimeoutNow(2)]
 
 
+@pytest.mark.requirement(72)
 def test_a_target_that_lags_catches_up_first_and_nothing_new_is_admitted_meanwhile() -> None:
     lone = leader()
     lone.propose(b"x")
@@ -185,7 +186,9 @@ def target() -> Lone:
     return lone
 
 
-def test_s08_target_campaigns_at_once_without_asking_first_and_says_why() -> None:
+@pytest.mark.scenario("S08")
+@pytest.mark.requirement(74)
+def test_target_campaigns_at_once_without_asking_first_and_says_why() -> None:
     lone = target()
     assert lone.receive("n2", TimeoutNow(2)) == []
     assert lone.raft.role is Role.CANDIDATE
@@ -224,7 +227,8 @@ def test_a_target_whose_disk_is_stalled_leaves_it_to_others() -> None:
     assert lone.raft.role is Role.FOLLOWER
 
 
-def test_s08_only_a_marked_request_passes_by_leader_stickiness() -> None:
+@pytest.mark.scenario("S08")
+def test_only_a_marked_request_passes_by_leader_stickiness() -> None:
     lone = Lone(term=2, log=entries(2))
     lone.append(2, (1, 2), source="n2")
     assert lone.receive("n3", RequestVote(3, 1, 2, False)) == [RequestVoteResponse(2, False, "leader-alive")]
@@ -249,8 +253,10 @@ def writing(world: Cluster, outcomes: list[Accepted | Refused]) -> None:
     write()
 
 
+@pytest.mark.scenario("S08")
+@pytest.mark.requirement(72)
 @pytest.mark.parametrize("seed", range(8))
-def test_s08_transfer_under_steady_writes(seed: int) -> None:
+def test_transfer_under_steady_writes(seed: int) -> None:
     world = Cluster(seed=seed, options=QUICK)
     world.elect("n1")
     outcomes: list[Accepted | Refused] = []
@@ -268,7 +274,9 @@ def test_s08_transfer_under_steady_writes(seed: int) -> None:
     assert isinstance(outcomes[-1], Accepted)
 
 
-def test_s08_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
+@pytest.mark.scenario("S08")
+@pytest.mark.requirement(76, 123)
+def test_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     outcomes: list[Accepted | Refused] = []
@@ -288,7 +296,8 @@ def test_s08_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
     assert (world.leader(), world.raft("n1").current_term) == ("n1", 1)
 
 
-def test_s08_late_word_after_a_transfer_that_was_given_up_is_a_transfer_all_the_same() -> None:
+@pytest.mark.scenario("S08")
+def test_late_word_after_a_transfer_that_was_given_up_is_a_transfer_all_the_same() -> None:
     """The target acts when the leader has long gone on serving: the term ends, and nothing is lost."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")

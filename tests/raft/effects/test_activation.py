@@ -43,7 +43,9 @@ def test_stages_stop_at_the_first_that_is_missing_and_never_go_backwards() -> No
     assert [stage.seconds for stage in stages.seconds()] == [2.0, 0.0, 2.0, 3.0]
 
 
-def test_s54_no_call_before_the_no_op_is_applied_and_the_claim_stands() -> None:
+@pytest.mark.scenario("S54")
+@pytest.mark.requirement(26, 53, 65)
+def test_no_call_before_the_no_op_is_applied_and_the_claim_stands() -> None:
     """S54: done #1..#10 are committed, not yet applied on the new leader; it calls nothing for them."""
     with World(seed=1) as world:
         old = world.active_leader()
@@ -71,7 +73,9 @@ def test_s54_no_call_before_the_no_op_is_applied_and_the_claim_stands() -> None:
         world.check_store()
 
 
-def test_s54_nothing_is_claimed_before_the_barrier() -> None:
+@pytest.mark.scenario("S54")
+@pytest.mark.requirement(26, 63)
+def test_nothing_is_claimed_before_the_barrier() -> None:
     """Elected, and its no-op cannot be committed: no claim, no call."""
     with World(seed=2) as world:
         old = world.active_leader()
@@ -91,7 +95,9 @@ def test_s54_nothing_is_claimed_before_the_barrier() -> None:
         assert new.resource.batches == []
 
 
-def test_s54_entries_before_the_no_op_alone_are_no_barrier() -> None:
+@pytest.mark.scenario("S54")
+@pytest.mark.requirement(11, 19, 33, 63, 75)
+def test_entries_before_the_no_op_alone_are_no_barrier() -> None:
     """The no-op is committed by the two others before the new leader's own disk has it: what comes
     before it is applied first, and nothing may be claimed on that."""
     with World(seed=3) as world:
@@ -117,6 +123,7 @@ def test_s54_entries_before_the_no_op_alone_are_no_barrier() -> None:
         world.check_store()
 
 
+@pytest.mark.requirement(5, 53)
 def test_one_unreachable_resource_leaves_the_others_active() -> None:
     with World(ResourceSpec("up"), ResourceSpec("down"), seed=3) as world:
         world.specs[1].store.down = True
@@ -141,6 +148,8 @@ def test_one_unreachable_resource_leaves_the_others_active() -> None:
         world.check_store(world.specs[1])
 
 
+@pytest.mark.scenario("S54")
+@pytest.mark.requirement(123)
 def test_an_activation_that_raises_leaves_the_others_active() -> None:
     with World(ResourceSpec("good"), ResourceSpec("bad"), seed=4) as world:
         for node in world.up():
@@ -155,6 +164,7 @@ def test_an_activation_that_raises_leaves_the_others_active() -> None:
         assert leader.raft.current_term == 1
 
 
+@pytest.mark.requirement(64)
 def test_a_claim_without_an_answer_is_given_up_and_tried_again() -> None:
     with World(seed=5) as world:
         for node in world.up():
@@ -246,6 +256,7 @@ def test_trouble_between_claim_and_activation_waits_for_the_next_claim() -> None
         world.check_store()
 
 
+@pytest.mark.requirement(64)
 def test_stale_claim_steps_down_and_raises_the_alarm_generation_regression() -> None:
     """The resource has seen a later generation than this cluster's: a restore, or a foreign cluster."""
     with World(seed=8) as world:
@@ -284,7 +295,9 @@ def test_duplicate_generation_is_an_alarm_and_costs_the_leadership() -> None:
         assert all(operation.token.term > 1 for operation in store.operations)
 
 
-def test_s47_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None:
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(121)
+def test_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None:
     """S47: n1 takes #9, is stopped just before sending; n2 runs #9; n1 wakes. Its call bears the old
     token and is refused, on record; accepted effects for #9 = 1; what it proposes is a no-op."""
     with World(seed=10) as world:
@@ -314,7 +327,9 @@ def test_s47_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None
         assert new.operation("nine").failures == 0
 
 
-def test_s47_late_outcome_of_a_paused_ex_leader_changes_nothing() -> None:
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(12)
+def test_late_outcome_of_a_paused_ex_leader_changes_nothing() -> None:
     """Its effect was done, the answer on its way when it was stopped. The successor finds the effect
     done; what the old leader puts into its own log on waking is never applied."""
     with World(seed=21) as world:
@@ -338,7 +353,9 @@ def test_s47_late_outcome_of_a_paused_ex_leader_changes_nothing() -> None:
         world.check_store()
 
 
-def test_s47_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None:
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(27)
+def test_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None:
     """It still believes to lead, by its own lease: the refusal tells it better."""
     with World(seed=11) as world:
         leader = world.active_leader()
@@ -359,7 +376,9 @@ def test_s47_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None
         world.until(lambda: request in world.connection.answers)
 
 
-def test_s49_drain_finishes_effects_before_leadership_ends() -> None:
+@pytest.mark.scenario("S49")
+@pytest.mark.requirement(68, 69)
+def test_drain_finishes_effects_before_leadership_ends() -> None:
     """S49: three effects in flight; dispatch stops, they finish and are recorded, then the end."""
     with World(ResourceSpec(batch_limit=1, concurrency=3), seed=12) as world:
         leader = world.active_leader()
@@ -391,7 +410,9 @@ def test_s49_drain_finishes_effects_before_leadership_ends() -> None:
         world.check_store()
 
 
-def test_s49_drain_is_bounded_and_leaves_the_rest_to_the_successor() -> None:
+@pytest.mark.scenario("S49")
+@pytest.mark.requirement(69)
+def test_drain_is_bounded_and_leaves_the_rest_to_the_successor() -> None:
     with World(seed=13) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -431,6 +452,7 @@ def test_drain_ends_when_leadership_is_lost() -> None:
         assert drain.result() is True
 
 
+@pytest.mark.requirement(43)
 def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
     """Its dispatch commits while no quorum was heard for too long, and then one is heard again: the
     batch was not attempted, that is put on record, and it is attempted."""

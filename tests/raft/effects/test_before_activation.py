@@ -20,6 +20,7 @@ from .activation_helpers import activation
 RESOURCE = '[resources.r]\nkind = "sqlite"\npath = "r.db"\neffects.e.sql = "SELECT 1"\n'
 
 
+@pytest.mark.requirement(56)
 def test_it_succeeds_once_per_term_and_is_told_whom_to_isolate():
     calls, hanging = [], set()
 
@@ -46,6 +47,7 @@ def test_it_succeeds_once_per_term_and_is_told_whom_to_isolate():
         assert calls == [(first.name, ""), (first.name, ""), (second.name, first.name)]
 
 
+@pytest.mark.requirement(58)
 async def test_it_runs_only_while_the_node_leads(tmp_path):
     pid = tmp_path / "pid"
     command = ActivationCommand(("sh", "-c", "echo $$ > new; mv new pid; exec tail -f pid"), tmp_path)
@@ -69,6 +71,7 @@ def test_check_config(tmp_path):
     assert definitions_digest(configuration) != definitions_digest(read(tmp_path, GOOD + RESOURCE))
 
 
+@pytest.mark.requirement(56)
 @pytest.mark.endure
 async def test_a_node_executes_nothing_until_the_command_succeeds(tmp_path):
     definitions = RESOURCE + 'before_activation = ["sh", "-c", "cat $FENCEPOST_RESOURCE.isolated"]'

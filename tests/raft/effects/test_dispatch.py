@@ -48,9 +48,11 @@ def hold(world: World, where: str) -> SimNode:
 # -- S50: crash around the effect -----------------------------------------------------------------
 
 
+@pytest.mark.scenario("S50")
+@pytest.mark.requirement(54, 62)
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_s50_crash_around_the_call_and_the_successor_finishes(where: str, guarantee: Guarantee) -> None:
+def test_crash_around_the_call_and_the_successor_finishes(where: str, guarantee: Guarantee) -> None:
     """S50 (i) and (ii): the receiver gets it at least once, counts it once, always under its own id."""
     with World(ResourceSpec(guarantee=guarantee), seed=1) as world:
         old = hold(world, where)
@@ -72,7 +74,8 @@ def test_s50_crash_around_the_call_and_the_successor_finishes(where: str, guaran
             assert operation.token.term > operation.term
 
 
-def test_s50_crash_after_the_outcome_repeats_nothing() -> None:
+@pytest.mark.scenario("S50")
+def test_crash_after_the_outcome_repeats_nothing() -> None:
     with World(seed=2) as world:
         old = world.active_leader()
         world.done(old, "a")
@@ -84,8 +87,10 @@ def test_s50_crash_after_the_outcome_repeats_nothing() -> None:
         assert executed(world) == ["a"]
 
 
+@pytest.mark.scenario("S50")
+@pytest.mark.requirement(13)
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_s50_naked_is_never_repeated_by_itself(where: str) -> None:
+def test_naked_is_never_repeated_by_itself(where: str) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED), seed=3) as world:
         old = hold(world, where)
         world.submit(old, "a", "b", lane="l")
@@ -100,8 +105,10 @@ def test_s50_naked_is_never_repeated_by_itself(where: str) -> None:
         assert new.effects.status()["ledger"]["in_doubt"] == 2
 
 
+@pytest.mark.scenario("S50")
+@pytest.mark.requirement(13)
 @pytest.mark.parametrize("guarantee", [Guarantee.KEYED, Guarantee.NAKED])
-def test_s50_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guarantee) -> None:
+def test_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guarantee) -> None:
     """An attempt is spent before the effect, or a command that kills its executor loops for ever."""
     with World(ResourceSpec(guarantee=guarantee), seed=4) as world:
         leader = world.active_leader()
@@ -119,7 +126,9 @@ def test_s50_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: G
         assert seen == [("a", OperationState.DISPATCHED, 0), ("b", OperationState.DISPATCHED, 0)]
 
 
-def test_s40_an_effect_that_waited_for_its_loop_is_not_sent_after_the_authority_is_gone() -> None:
+@pytest.mark.scenario("S40")
+@pytest.mark.requirement(43)
+def test_an_effect_that_waited_for_its_loop_is_not_sent_after_the_authority_is_gone() -> None:
     """Another handler blocks the loop of the effects; meanwhile leadership is lost."""
     with World(ResourceSpec(guarantee=Guarantee.NAKED), seed=23) as world:
         leader = world.active_leader()
@@ -139,8 +148,9 @@ def test_s40_an_effect_that_waited_for_its_loop_is_not_sent_after_the_authority_
         assert executed(world) == []
 
 
+@pytest.mark.scenario("S51")
 @pytest.mark.parametrize("queryable", [False, True])
-def test_s51_a_command_whose_executors_vanish_again_and_again_is_given_up(queryable: bool) -> None:
+def test_a_command_whose_executors_vanish_again_and_again_is_given_up(queryable: bool) -> None:
     """It may have been applied, so it is in doubt; and a letter where the resource says that it was not."""
     policy = RetryPolicy(max_attempts=4, lost_max=3)
     with World(ResourceSpec(policy=policy, queryable=queryable), seed=5) as world:
@@ -169,7 +179,8 @@ def test_s51_a_command_whose_executors_vanish_again_and_again_is_given_up(querya
 # -- S51: poison ----------------------------------------------------------------------------------
 
 
-def test_s51_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on() -> None:
+@pytest.mark.scenario("S51")
+def test_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on() -> None:
     """S51: #1 always fails for good, #2 never answers as it should, the rest is fine."""
     faults: dict[str, list[Exception]] = {"p1": [Permanent("400")] * 99, "p2": [Retryable("503")] * 99}
     with World(ResourceSpec(effects=script(faults)), seed=6) as world:
@@ -194,7 +205,8 @@ def test_s51_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go
         world.check_equal()
 
 
-def test_s51_no_answer_is_no_failure_however_often() -> None:
+@pytest.mark.scenario("S51")
+def test_no_answer_is_no_failure_however_often() -> None:
     """A keyed effect that took place and whose answer is lost every time: nobody may say that it failed."""
 
     def lost(attempt: Attempt) -> bytes:
@@ -217,7 +229,8 @@ def test_s51_no_answer_is_no_failure_however_often() -> None:
         world.check_equal()
 
 
-def test_s51_s53_attempts_and_backoff_survive_a_failover() -> None:
+@pytest.mark.scenario("S51", "S53")
+def test_attempts_and_backoff_survive_a_failover() -> None:
     """The count and the time of the next try stand in the log: a new leader neither forgets nor hurries."""
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")] * 99}
     policy = RetryPolicy(max_attempts=3, backoff_ns=4 * SECOND, backoff_max_ns=60 * SECOND)
@@ -239,8 +252,9 @@ def test_s51_s53_attempts_and_backoff_survive_a_failover() -> None:
         assert new.operation("p").attempt == 3
 
 
+@pytest.mark.scenario("S46")
 @pytest.mark.parametrize("skew_h", [-1, 1])
-def test_s46_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> None:
+def test_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> None:
     """A clock step on the leader, or a successor whose clock is behind: the pause is as long as drawn."""
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")] * 2}
     policy = RetryPolicy(max_attempts=9, backoff_ns=SECOND, backoff_max_ns=SECOND)
@@ -261,7 +275,8 @@ def test_s46_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> N
         world.until(lambda: executed(world) == ["p"], within_s=3.0)
 
 
-def test_s46_a_deadline_is_never_further_away_than_it_was_drawn() -> None:
+@pytest.mark.scenario("S46")
+def test_a_deadline_is_never_further_away_than_it_was_drawn() -> None:
     """A leader elected while its clock was an hour ahead, then set right: its successor, with the
     right time, must not wait for that hour."""
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")]}
@@ -282,7 +297,8 @@ def test_s46_a_deadline_is_never_further_away_than_it_was_drawn() -> None:
 # -- S52: order -----------------------------------------------------------------------------------
 
 
-def test_s52_lane_keeps_its_order_through_failures() -> None:
+@pytest.mark.scenario("S52")
+def test_lane_keeps_its_order_through_failures() -> None:
     """S52: A then B on one lane, A fails twice; B comes after it. Other lanes and no lane pass by."""
     faults: dict[str, list[Exception]] = {"a": [Retryable("503"), Retryable("503")]}
     with World(ResourceSpec(effects=script(faults)), seed=9) as world:
@@ -298,7 +314,8 @@ def test_s52_lane_keeps_its_order_through_failures() -> None:
         world.check_store()
 
 
-def test_s52_a_dead_head_lets_the_lane_go_on() -> None:
+@pytest.mark.scenario("S52")
+def test_a_dead_head_lets_the_lane_go_on() -> None:
     faults: dict[str, list[Exception]] = {"a": [Retryable("503")] * 99, "b": [Permanent("400")]}
     with World(ResourceSpec(effects=script(faults)), seed=10) as world:
         leader = world.active_leader()
@@ -308,7 +325,8 @@ def test_s52_a_dead_head_lets_the_lane_go_on() -> None:
         assert executed(world) == ["c"]
 
 
-def test_s52_same_order_with_a_failover_between() -> None:
+@pytest.mark.scenario("S52")
+def test_same_order_with_a_failover_between() -> None:
     faults: dict[str, list[Exception]] = {"b": [Retryable("503")]}
     with World(ResourceSpec(effects=script(faults), batch_limit=1), seed=11) as world:
         old = world.active_leader()
@@ -326,7 +344,8 @@ def test_s52_same_order_with_a_failover_between() -> None:
         world.check_store()
 
 
-def test_s52_head_in_doubt_blocks_its_lane_and_no_other() -> None:
+@pytest.mark.scenario("S52")
+def test_head_in_doubt_blocks_its_lane_and_no_other() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, batch_limit=1), seed=12) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = TimeoutError("nobody knows")
@@ -348,7 +367,8 @@ def test_s52_head_in_doubt_blocks_its_lane_and_no_other() -> None:
         assert executed(world) == ["x", "y"]
 
 
-def test_s52_head_with_an_effect_unknown_here_blocks_its_lane_and_no_other() -> None:
+@pytest.mark.scenario("S52")
+def test_head_with_an_effect_unknown_here_blocks_its_lane_and_no_other() -> None:
     with World(seed=13) as world:
         leader = world.active_leader()
         world.submit(leader, "odd", lane="k", effect="debit", wait=Wait.COMMITTED)
@@ -377,7 +397,8 @@ def test_lane_mates_follow_before_the_outcome_is_committed_and_after_it() -> Non
 # -- S53: budgets ---------------------------------------------------------------------------------
 
 
-def test_s53_lost_leadership_is_charged_to_nobody() -> None:
+@pytest.mark.scenario("S53")
+def test_lost_leadership_is_charged_to_nobody() -> None:
     with World(seed=15) as world:
         for node in world.up():
             node.resource.hold_before = True
@@ -402,7 +423,8 @@ def test_s53_lost_leadership_is_charged_to_nobody() -> None:
         assert operation.attempt >= 6
 
 
-def test_s53_dead_endpoint_through_failovers_is_called_within_its_budget() -> None:
+@pytest.mark.scenario("S53")
+def test_dead_endpoint_through_failovers_is_called_within_its_budget() -> None:
     """S53: many pending, half to a dead endpoint, three failovers: calls stay under the cap, the live
     half is done, nothing is dead-lettered for "we lost leadership"."""
     live, dead = ResourceSpec("live", batch_limit=50), ResourceSpec("dead", batch_limit=50, concurrency=2)
@@ -431,9 +453,10 @@ def test_s53_dead_endpoint_through_failovers_is_called_within_its_budget() -> No
         world.check_equal()
 
 
+@pytest.mark.scenario("S53")
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 @pytest.mark.parametrize("error", [ZeroDivisionError("bug"), ConnectionError()])
-def test_s53_a_handler_that_always_raises_makes_no_storm(guarantee: Guarantee, error: Exception) -> None:
+def test_a_handler_that_always_raises_makes_no_storm(guarantee: Guarantee, error: Exception) -> None:
     with World(ResourceSpec(guarantee=guarantee), seed=17) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = error
@@ -453,8 +476,9 @@ def test_concurrency_is_bounded_and_used() -> None:
         assert leader.effects.status()["ledger"]["in_flight"] == 0
 
 
+@pytest.mark.scenario("S53")
 @pytest.mark.parametrize("guarantee", list(Guarantee))
-def test_s53_an_effect_that_hangs_from_an_earlier_tenure_counts_against_the_bound(guarantee: Guarantee) -> None:
+def test_an_effect_that_hangs_from_an_earlier_tenure_counts_against_the_bound(guarantee: Guarantee) -> None:
     """The same node is elected again while an effect of its last term still hangs."""
     with World(ResourceSpec(guarantee=guarantee), voters=("n1",), seed=24) as world:
         leader = hold(world, "before")
@@ -508,7 +532,9 @@ def test_batches_are_bounded_and_carry_what_is_ready() -> None:
         assert len(sizes) <= 8
 
 
-def test_s53_slow_start_after_every_activation() -> None:
+@pytest.mark.scenario("S53")
+@pytest.mark.requirement(83)
+def test_slow_start_after_every_activation() -> None:
     with World(seed=22) as world:
         leader = world.active_leader()
         world.done(leader, *[f"a{number}" for number in range(1000)])

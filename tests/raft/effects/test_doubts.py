@@ -111,6 +111,7 @@ def test_absence_does_not_count_for_an_attempt_of_the_very_leader_that_asks() ->
         world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
 
 
+@pytest.mark.scenario("S50")
 def test_a_leader_that_hears_of_another_holder_when_it_asks_steps_down() -> None:
     with World(ResourceSpec(queryable=True), seed=7) as world:
         leader = world.active_leader()

@@ -100,6 +100,7 @@ def repeated_after_a_round() -> None:
         assert "h" in kept(world)
 
 
+@pytest.mark.scenario("S33")
 def test_what_may_be_attempted_again_is_recognised_after_every_round() -> None:
     repeated_after_a_round()
     for wrong in ("self.last_applied + 1", "lowest + 1"):

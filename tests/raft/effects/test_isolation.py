@@ -89,7 +89,8 @@ def beside_sick_resources(sick: int) -> float:
         return took_s
 
 
-def test_s51_s53_a_dead_a_slow_and_a_poisoned_endpoint_slow_down_no_other() -> None:
+@pytest.mark.scenario("S51", "S53")
+def test_a_dead_a_slow_and_a_poisoned_endpoint_slow_down_no_other() -> None:
     alone_s, beside_s = beside_sick_resources(0), beside_sick_resources(300)
     assert beside_s / alone_s < NOTICED
 
@@ -112,7 +113,8 @@ def beside_poison(poison: int) -> float:
         return took_s
 
 
-def test_s51_poison_slows_down_no_other_lane() -> None:
+@pytest.mark.scenario("S51")
+def test_poison_slows_down_no_other_lane() -> None:
     assert beside_poison(20) / beside_poison(0) < NOTICED
 
 
@@ -129,8 +131,9 @@ def beside_slow_lanes(slow: int) -> float:
         return healthy_s(world, leader, "api")
 
 
+@pytest.mark.scenario("S53")
 @pytest.mark.parametrize("slow", [1, 4])
-def test_s53_slow_lanes_take_no_more_than_their_calls(slow: int) -> None:
+def test_slow_lanes_take_no_more_than_their_calls(slow: int) -> None:
     """A lane has one call under way. The other calls at once are for the others, whose rate is as large."""
     assert beside_slow_lanes(slow) / beside_slow_lanes(0) < 16 / (16 - slow) + NOTICED - 1
 

@@ -208,7 +208,8 @@ def test_a_quiet_cluster_appends_nothing_unless_something_is_due() -> None:
         assert leader.raft.log.last_index == before
 
 
-def test_s33_a_quiet_cluster_forgets_what_its_settings_let_it() -> None:
+@pytest.mark.scenario("S33")
+def test_a_quiet_cluster_forgets_what_its_settings_let_it() -> None:
     with World(retention=Retention(20 * S, 0)) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
@@ -226,8 +227,9 @@ def test_s33_a_quiet_cluster_forgets_what_its_settings_let_it() -> None:
 # -- dead letters and lanes -------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S52")
 @pytest.mark.parametrize("on_dead", OnDead)
-def test_s52_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_dead: OnDead) -> None:
+def test_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_dead: OnDead) -> None:
     spec = ResourceSpec(effects=failing({"a": 2}), policy=POLICY, dispatch=DispatchPolicy(on_dead=on_dead))
     with World(spec) as world:
         leader = world.active_leader()
@@ -265,7 +267,8 @@ def behind_a_letter(world: World) -> SimNode:
     return leader
 
 
-def test_s52_a_discarded_letter_lets_its_lane_go_on() -> None:
+@pytest.mark.scenario("S52")
+def test_a_discarded_letter_lets_its_lane_go_on() -> None:
     with World(blocking()) as world:
         leader = behind_a_letter(world)
         world.reply(leader, "command.discard", id="a", note="of no use")
@@ -295,6 +298,7 @@ def by_place(*, queryable: bool) -> ResourceSpec:
     return ResourceSpec(effects=effects, policy=policy, queryable=queryable, dedupes_by_place=True)
 
 
+@pytest.mark.scenario("S52")
 def test_what_may_have_been_applied_at_its_old_place_is_redriven_on_an_operators_word_alone() -> None:
     with World(by_place(queryable=False)) as world:
         leader = unsure_letter(world)
@@ -344,7 +348,8 @@ def test_what_its_resource_says_was_applied_is_not_redriven_and_has_succeeded() 
         assert executed(world) == ["b"]
 
 
-def test_s52_a_dead_letter_that_was_applied_after_all_lets_its_lane_go_on() -> None:
+@pytest.mark.scenario("S52")
+def test_a_dead_letter_that_was_applied_after_all_lets_its_lane_go_on() -> None:
     with World(blocking()) as world:
         leader = behind_a_letter(world)
         denied: dict[str, Any] = {"as": "failed", "note": "looked"}
@@ -373,8 +378,9 @@ def in_doubt(world: World) -> SimNode:
     return new
 
 
+@pytest.mark.scenario("S50")
 @pytest.mark.parametrize(("word", "state"), [("done", "succeeded"), ("failed", "dead")])
-def test_s50_an_operator_resolves_what_nobody_can_ask_about(word: str, state: str) -> None:
+def test_an_operator_resolves_what_nobody_can_ask_about(word: str, state: str) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         leader = in_doubt(world)
         wrongs: list[dict[str, Any]] = [{"as": word}, {"as": "perhaps", "note": "seen"}]
@@ -390,7 +396,8 @@ def test_s50_an_operator_resolves_what_nobody_can_ask_about(word: str, state: st
         assert executed(world) == []
 
 
-def test_s50_a_resource_that_can_be_asked_leaves_nothing_in_doubt() -> None:
+@pytest.mark.scenario("S50")
+def test_a_resource_that_can_be_asked_leaves_nothing_in_doubt() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = in_doubt(world)
         world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)

@@ -51,7 +51,8 @@ def test_many_expired_commands_are_skipped_in_steps() -> None:
     assert (taken(queue), taken(queue)) == ([], [last])
 
 
-def test_s52_a_lane_is_busy_from_take_to_release() -> None:
+@pytest.mark.scenario("S52")
+def test_a_lane_is_busy_from_take_to_release() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for index in range(1, 5):
         queue.offer(operation(index, "k"))
@@ -66,7 +67,8 @@ def test_s52_a_lane_is_busy_from_take_to_release() -> None:
     assert taken(queue) == [6]
 
 
-def test_s52_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
+@pytest.mark.scenario("S52")
+def test_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     operations = [operation(index, "k") for index in (1, 2, 3)]
     for each in operations:
@@ -84,7 +86,8 @@ def test_s52_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
     assert taken(queue) == [1, 2, 3]
 
 
-def test_s52_a_run_stops_at_what_has_to_wait_or_cannot_start() -> None:
+@pytest.mark.scenario("S52")
+def test_a_run_stops_at_what_has_to_wait_or_cannot_start() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     waiting, doubtful = operation(2, "k"), operation(4, "m")
     waiting.state, waiting.next_try_ns = OperationState.RETRY_WAIT, 9
@@ -107,8 +110,9 @@ def test_s52_a_run_stops_at_what_has_to_wait_or_cannot_start() -> None:
     assert taken(queue) == [2]
 
 
+@pytest.mark.scenario("S52")
 @pytest.mark.parametrize("dead_blocks", [True, False])
-def test_s52_what_died_behind_a_head_that_stands_is_redriven_behind_everything(dead_blocks: bool) -> None:
+def test_what_died_behind_a_head_that_stands_is_redriven_behind_everything(dead_blocks: bool) -> None:
     """It was in doubt together with the head, and is still where it stood when it gets its new place."""
     queue = DispatchQueue(frozenset({"credit"}), dead_blocks=dead_blocks)
     head, letter, last = (operation(index, "k") for index in (1, 2, 3))

@@ -83,7 +83,8 @@ async def test_close_twice_and_with_nothing_to_do(runtime: EffectsRuntime) -> No
     await runtime.close()
 
 
-async def test_s40_a_handler_that_blocks_blocks_only_its_own_loop() -> None:
+@pytest.mark.scenario("S40")
+async def test_a_handler_that_blocks_blocks_only_its_own_loop() -> None:
     runtime = ThreadRuntime(asyncio.get_running_loop())
     endings = Endings()
     release, started = threading.Event(), threading.Event()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.effects.policy import STEP_DOWNS_MAX, ActivationPolicy
 from fencepost.raft.ports import AnswerStatus, Wait
@@ -13,7 +15,8 @@ BOUND_S = 5.0
 SOON = ActivationPolicy(timeout_ns=int(BOUND_S * 1e9))
 
 
-def test_s54_leadership_goes_to_a_node_that_reaches_the_resource() -> None:
+@pytest.mark.scenario("S54")
+def test_leadership_goes_to_a_node_that_reaches_the_resource() -> None:
     """S54: one node cannot reach a required resource; it does not linger, and the next one acts."""
     with World(ResourceSpec(activation=SOON), seed=1) as world:
         lonely = world.active_leader()
@@ -29,7 +32,8 @@ def test_s54_leadership_goes_to_a_node_that_reaches_the_resource() -> None:
         world.check_store()
 
 
-def test_s54_a_resource_away_for_everybody_ends_in_a_leader_not_in_elections_without_end() -> None:
+@pytest.mark.scenario("S54")
+def test_a_resource_away_for_everybody_ends_in_a_leader_not_in_elections_without_end() -> None:
     with World(ResourceSpec("up"), ResourceSpec("down", activation=SOON), seed=2) as world:
         world.specs[1].store.down = True
         world.leader()
@@ -87,7 +91,8 @@ def test_one_record_a_change_of_leader_with_every_stage() -> None:
         assert stages == ["detect", "elect", "catch-up", "fence", "reconcile", "first-effect"]
 
 
-def test_s31_nobody_joins_a_running_command_at_a_node_that_may_never_hear_its_end() -> None:
+@pytest.mark.scenario("S31")
+def test_nobody_joins_a_running_command_at_a_node_that_may_never_hear_its_end() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True

@@ -89,7 +89,8 @@ def test_replays_before_and_after_it_is_done(wait: Wait) -> None:
         assert [operation.operation_id for operation in world.specs[0].store.operations] == ["a"]
 
 
-def test_s34_same_id_with_another_payload_is_refused_while_it_runs_and_after() -> None:
+@pytest.mark.scenario("S34")
+def test_same_id_with_another_payload_is_refused_while_it_runs_and_after() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -108,7 +109,8 @@ def test_s34_same_id_with_another_payload_is_refused_while_it_runs_and_after() -
         assert len(world.specs[0].store.operations) == 1
 
 
-def test_s34_same_id_at_two_nodes_at_once_is_one_effect() -> None:
+@pytest.mark.scenario("S34")
+def test_same_id_at_two_nodes_at_once_is_one_effect() -> None:
     """The ex-leader's copy and the new leader's copy both commit; apply decides."""
     with World(seed=6) as world:
         leader = world.active_leader()
@@ -122,8 +124,9 @@ def test_s34_same_id_at_two_nodes_at_once_is_one_effect() -> None:
         assert len(world.specs[0].store.operations) == 1
 
 
+@pytest.mark.scenario("S32")
 @pytest.mark.parametrize("when", ["before it is appended", "before it is committed", "before it is done"])
-def test_s32_connection_lost_before_the_answer_and_the_same_id_again(when: str) -> None:
+def test_connection_lost_before_the_answer_and_the_same_id_again(when: str) -> None:
     """S32, the server's side: the effect happens once, and the same id hears its result."""
     with World(seed=24) as world:
         leader = world.active_leader()
@@ -158,7 +161,8 @@ def test_a_follower_refuses_with_the_leaders_address() -> None:
         assert (answer.status, answer.code) == (AnswerStatus.RETRY, "NOT_LEADER")
 
 
-def test_s31_committed_by_another_after_the_leader_was_cut_off() -> None:
+@pytest.mark.scenario("S31")
+def test_committed_by_another_after_the_leader_was_cut_off() -> None:
     """S31: X reached n2, n1 is cut off and steps down; n2 commits X. n1's client hears unknown, the
     same id on n2 returns the first result, effect count 1."""
     with World(seed=8) as world:
@@ -180,7 +184,8 @@ def test_s31_committed_by_another_after_the_leader_was_cut_off() -> None:
         assert sorted(each.operation_id for each in world.specs[0].store.operations) == ["x", "y"]
 
 
-def test_s44_lost_when_another_entry_is_committed_in_its_place() -> None:
+@pytest.mark.scenario("S44")
+def test_lost_when_another_entry_is_committed_in_its_place() -> None:
     with World(seed=9) as world:
         old = world.active_leader()
         world.isolate(old.name)
@@ -199,7 +204,8 @@ def test_s44_lost_when_another_entry_is_committed_in_its_place() -> None:
         assert "x" not in new.machine.operations
 
 
-def test_s44_unknown_within_the_bound_when_nothing_decides() -> None:
+@pytest.mark.scenario("S44")
+def test_unknown_within_the_bound_when_nothing_decides() -> None:
     with World(seed=10) as world:
         old = world.active_leader()
         world.isolate(old.name)
@@ -209,7 +215,8 @@ def test_s44_unknown_within_the_bound_when_nothing_decides() -> None:
         assert len(old.loop.waiters) == 0
 
 
-def test_s44_done_waiters_end_at_step_down_or_hear_the_successors_outcome() -> None:
+@pytest.mark.scenario("S44")
+def test_done_waiters_end_at_step_down_or_hear_the_successors_outcome() -> None:
     with World(seed=11) as world:
         old = world.active_leader()
         old.resource.hold_before = True
@@ -229,7 +236,8 @@ def test_s44_done_waiters_end_at_step_down_or_hear_the_successors_outcome() -> N
         assert answer.index == old.operation("y").index
 
 
-def test_s44_many_step_downs_leave_no_waiter() -> None:
+@pytest.mark.scenario("S44")
+def test_many_step_downs_leave_no_waiter() -> None:
     with World(seed=12) as world:
         requests: list[int] = []
         for number in range(40):
@@ -275,6 +283,7 @@ def test_done_waiters_of_closed_connections_are_forgotten() -> None:
         assert not leader.service._done_waiters
 
 
+@pytest.mark.requirement(83)
 def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
     options = Options(
         election_timeout=300 * MILLISECOND,
@@ -375,6 +384,7 @@ def test_a_command_whose_effect_is_unknown_here_waits_and_says_why() -> None:
         assert _reply(world, world.call(leader, "status"))["undefined"] == {"elsewhere": 1}
 
 
+@pytest.mark.requirement(22, 60, 70, 84, 85)
 def test_status_and_events_tell_of_elections_and_activations() -> None:
     with World(seed=20) as world:
         leader = world.active_leader()
@@ -468,7 +478,8 @@ def test_commands_are_listed_page_by_page_in_log_order(monkeypatch: pytest.Monke
         assert world.reply(leader, "command.list", state="dead")["commands"] == []
 
 
-def test_s29_s30_only_who_knows_says_that_there_is_no_such_command() -> None:
+@pytest.mark.scenario("S29", "S30")
+def test_only_who_knows_says_that_there_is_no_such_command() -> None:
     """Told "not found", a submitter does it again under another id. Whoever cannot know must not say it."""
     with World(seed=24) as world:
 

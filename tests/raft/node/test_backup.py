@@ -26,7 +26,8 @@ def replayed(node: SimNode, last_index: int) -> OutboxMachine:
     return machine
 
 
-def test_s19_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() -> None:
+@pytest.mark.scenario("S19")
+def test_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         world.done(leader, *(f"before-{number}" for number in range(20)))
@@ -42,7 +43,8 @@ def test_s19_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() ->
         assert decode_configuration(begun["configuration"]) == leader.raft.configuration
 
 
-def test_s29_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago() -> None:
+@pytest.mark.scenario("S29")
+def test_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
         world.settle()
@@ -54,7 +56,8 @@ def test_s29_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago()
         assert "a" in state_of(draw(world, follower, begun["session"]), begun["last_index"]).operations
 
 
-def test_s29_a_leader_that_is_cut_off_saves_nothing() -> None:
+@pytest.mark.scenario("S29")
+def test_a_leader_that_is_cut_off_saves_nothing() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         world.isolate(leader.name)
@@ -174,7 +177,8 @@ def test_entries_that_have_left_the_memory_are_read_from_disk(seed: int) -> None
         assert sum(entry.kind == EntryKind.NO_OP for entry in found) >= 1
 
 
-def test_s17_what_is_committed_and_not_yet_on_this_disk_is_not_read_from_it() -> None:
+@pytest.mark.scenario("S17")
+def test_what_is_committed_and_not_yet_on_this_disk_is_not_read_from_it() -> None:
     """A follower's disk still holds what a deposed leader appended; what took its place waits to be written."""
     with World(seed=11, options=dataclasses.replace(OPTIONS, window_entries=8)) as world:
         old = world.active_leader()

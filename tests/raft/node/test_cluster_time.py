@@ -10,6 +10,8 @@ from fencepost.raft.ports import Guarantee
 
 from .world import ResourceSpec, World
 
+pytestmark = [pytest.mark.scenario("S33")]
+
 DAY = 86_400 * SECOND
 wrong_clocks = pytest.mark.parametrize("skew", [40 * DAY, -40 * DAY])
 

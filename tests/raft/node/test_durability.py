@@ -6,6 +6,8 @@ message of every node, against what that node's disk would give back after a cra
 
 from __future__ import annotations
 
+import pytest
+
 from fencepost.raft.core.messages import (
     AppendEntriesResponse,
     Message,
@@ -44,7 +46,8 @@ class Witness:
         self._carry(source, to, message)
 
 
-def test_s05_s13_every_message_is_covered_by_its_senders_disk() -> None:
+@pytest.mark.scenario("S05", "S13")
+def test_every_message_is_covered_by_its_senders_disk() -> None:
     with World(seed=31) as world:
         witness = Witness(world)
         for round_number in range(4):
@@ -58,7 +61,8 @@ def test_s05_s13_every_message_is_covered_by_its_senders_disk() -> None:
         assert set(witness.seen) >= {PreVote, RequestVote, RequestVoteResponse, AppendEntriesResponse}
 
 
-def test_s13_a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() -> None:
+@pytest.mark.scenario("S13")
+def test_a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() -> None:
     """With the third node away, what the leader may call committed hangs on this one disk."""
     with World(seed=32) as world:
         Witness(world)

@@ -13,6 +13,7 @@ from fencepost.raft.core.options import MILLISECOND, Options
 from .world import World
 
 
+@pytest.mark.requirement(44, 81, 106)
 @pytest.mark.parametrize(("timeout_ms", "leaders"), [(200, 4), (1000, 1)])
 def test_a_timeout_below_the_stalls_of_a_cold_leader_causes_churn_but_no_duplicates(timeout_ms, leaders):
     with World(
@@ -33,6 +34,7 @@ def test_a_timeout_below_the_stalls_of_a_cold_leader_causes_churn_but_no_duplica
         world.check_store()
 
 
+@pytest.mark.requirement(123)
 def test_a_successor_that_cannot_commit_its_barrier_does_nothing_and_is_replaced():
     with World(voters=("n1", "n2", "n3", "n4", "n5")) as world:
         first = world.active_leader()
@@ -51,6 +53,7 @@ def test_a_successor_that_cannot_commit_its_barrier_does_nothing_and_is_replaced
         assert [each.token for each in store.operations] == [third.effects.token]
 
 
+@pytest.mark.requirement(46, 57, 78, 80)
 def test_a_holder_that_resumes_from_an_old_checkpoint_repeats_nothing_and_fences_its_predecessor():
     def wait(process, work):
         task = process.spawn(work)

@@ -19,8 +19,10 @@ def others(world: World, node: SimNode) -> list[SimNode]:
     return [each for each in world.up() if each is not node]
 
 
+@pytest.mark.scenario("S08")
+@pytest.mark.requirement(73)
 @pytest.mark.parametrize("seed", range(10))
-def test_s08_under_load_the_target_leads_at_once_and_every_write_is_answered(seed: int) -> None:
+def test_under_load_the_target_leads_at_once_and_every_write_is_answered(seed: int) -> None:
     with World(seed=seed) as world:
         old = world.active_leader()
         world.settle()
@@ -89,7 +91,9 @@ def test_without_a_target_the_best_follower_is_chosen() -> None:
         assert not old.leads
 
 
-def test_s49_effects_under_way_are_on_record_before_the_successor_begins() -> None:
+@pytest.mark.scenario("S49")
+@pytest.mark.requirement(73)
+def test_effects_under_way_are_on_record_before_the_successor_begins() -> None:
     with World(ResourceSpec(batch_limit=1, concurrency=3), seed=2) as world:
         old = world.active_leader()
         old.resource.hold_before = True
@@ -135,8 +139,10 @@ def test_an_effect_that_hangs_holds_a_transfer_up_for_a_bounded_time() -> None:
         world.check_store()
 
 
+@pytest.mark.scenario("S08")
+@pytest.mark.requirement(76, 123)
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
-def test_s08_a_leader_whose_target_does_not_come_serves_on(guarantee: Guarantee) -> None:
+def test_a_leader_whose_target_does_not_come_serves_on(guarantee: Guarantee) -> None:
     """It was told to campaign, and the message was lost: within a transfer's time all goes on, nothing is missing.
 
     Effects that end meanwhile are put on record afterwards, by the leader that has them.
@@ -261,7 +267,8 @@ def test_a_leader_that_steps_down_says_who_leads_then() -> None:
         assert not old.leads
 
 
-def test_s44_questions_for_a_leader_end_when_nobody_is_elected() -> None:
+@pytest.mark.scenario("S44")
+def test_questions_for_a_leader_end_when_nobody_is_elected() -> None:
     with World(seed=9) as world:
         old = world.active_leader()
         world.settle()
@@ -278,7 +285,8 @@ def test_s44_questions_for_a_leader_end_when_nobody_is_elected() -> None:
         assert len(old.loop.transfers) == 0
 
 
-def test_s45_a_node_that_is_about_to_stop_hands_over_and_knows_to_whom() -> None:
+@pytest.mark.scenario("S45")
+def test_a_node_that_is_about_to_stop_hands_over_and_knows_to_whom() -> None:
     with World(seed=10) as world:
         old = world.active_leader()
         follower = others(world, old)[0]
@@ -293,7 +301,8 @@ def test_s45_a_node_that_is_about_to_stop_hands_over_and_knows_to_whom() -> None
         assert elsewhere.result() == new.name
 
 
-def test_s45_a_handover_that_does_not_come_about_is_bounded() -> None:
+@pytest.mark.scenario("S45")
+def test_a_handover_that_does_not_come_about_is_bounded() -> None:
     with World(seed=11) as world:
         old = world.active_leader()
         world.settle()

@@ -91,6 +91,7 @@ def test_a_new_cluster_rises_no_higher_than_its_last_voter_supports(initial_leve
         assert levels(world) == {2}
 
 
+@pytest.mark.requirement(109)
 def test_the_level_and_the_membership_never_change_together(initial_level):
     initial_level(1)
     calls = [("cluster.upgrade", {}), ("member.add", {"node": "n4", "address": "n4:1"})]
@@ -103,6 +104,8 @@ def test_the_level_and_the_membership_never_change_together(initial_level):
             assert reason in world.error(leader, second[0], **second[1]).message
 
 
+@pytest.mark.scenario("S55")
+@pytest.mark.requirement(109)
 def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, announced):
     initial_level(0)
     announced["n3"] = {"supported_level": 1}
@@ -185,6 +188,7 @@ def test_a_node_stops_when_its_peers_have_a_later_level(announced):
         assert not world.nodes["n1"].loop.failed.done()
 
 
+@pytest.mark.scenario("S55")
 def test_a_later_level_in_the_log_or_a_snapshot_changes_nothing():
     applier = Applier({EntryKind.EMBEDDED: PlainLog()})
     with pytest.raises(LevelUnsupported, match=LATER):

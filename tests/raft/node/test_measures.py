@@ -26,6 +26,7 @@ def happened(node: SimNode) -> list[tuple[str, Any]]:
 # -- leadership -------------------------------------------------------------------------------------
 
 
+@pytest.mark.requirement(42, 95, 96)
 def test_how_long_it_led_and_what_was_left_of_the_lease() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
@@ -47,6 +48,7 @@ def test_how_long_it_led_and_what_was_left_of_the_lease() -> None:
         assert leader.raft.lease_left(leader.loop.now()) is None
 
 
+@pytest.mark.requirement(97, 98)
 def test_why_votes_were_refused_and_how_often_it_asked() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
@@ -65,6 +67,7 @@ def test_why_votes_were_refused_and_how_often_it_asked() -> None:
         world.heal()
 
 
+@pytest.mark.requirement(98)
 def test_a_log_that_is_behind_is_a_reason_and_the_answer_of_each_voter_counts_once() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
@@ -78,6 +81,7 @@ def test_a_log_that_is_behind_is_a_reason_and_the_answer_of_each_voter_counts_on
         assert other.raft.votes_refused == {}
 
 
+@pytest.mark.requirement(99, 101)
 def test_what_a_leader_had_not_applied_when_it_was_elected() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()

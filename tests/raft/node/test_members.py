@@ -62,7 +62,8 @@ def test_a_learner_stays_one_if_that_is_asked_for_and_is_promoted_later() -> Non
         assert body["configuration"]["voters"] == ["n1", "n2", "n3", "n4"]
 
 
-def test_s28_a_voter_that_never_starts_becomes_a_learner_and_costs_nobody_the_quorum() -> None:
+@pytest.mark.scenario("S28")
+def test_a_voter_that_never_starts_becomes_a_learner_and_costs_nobody_the_quorum() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         world.crash(next(node.name for node in world.up() if node is not leader))
@@ -107,7 +108,8 @@ def test_a_member_far_behind_is_promoted_once_it_has_caught_up_by_a_snapshot() -
         world.done(world.active_leader(), "more")
 
 
-def test_s02_a_removed_node_disturbs_nobody_and_its_id_is_not_used_again() -> None:
+@pytest.mark.scenario("S02")
+def test_a_removed_node_disturbs_nobody_and_its_id_is_not_used_again() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         gone = next(node for node in world.up() if node is not leader)
@@ -232,7 +234,8 @@ def test_what_is_not_yet_is_tried_until_it_may_be() -> None:
         assert new.raft.configuration.learners == ("n4", "n5")
 
 
-def test_s44_a_change_whose_leader_is_cut_off_ends_as_unknown_and_another_leader_decides_it() -> None:
+@pytest.mark.scenario("S44")
+def test_a_change_whose_leader_is_cut_off_ends_as_unknown_and_another_leader_decides_it() -> None:
     with World(seed=13) as world:
         old = world.active_leader()
         world.settle()
@@ -259,7 +262,8 @@ def test_a_call_ends_by_its_own_deadline_and_what_it_began_goes_on() -> None:
         world.until(lambda: len(leader.raft.committed_configuration().voters) == 2)
 
 
-def test_s26_a_voter_that_has_not_heard_of_its_promotion_votes_all_the_same() -> None:
+@pytest.mark.scenario("S26")
+def test_a_voter_that_has_not_heard_of_its_promotion_votes_all_the_same() -> None:
     """Five nodes; d and e were promoted and d missed it; two voters die; the rest is a quorum on paper."""
     with World(seed=15) as world:
         leader = world.lead("n1")
@@ -284,7 +288,8 @@ def test_s26_a_voter_that_has_not_heard_of_its_promotion_votes_all_the_same() ->
         assert world.nodes["n4"].raft.configuration.voters == ("n1", "n2", "n3", "n4", "n5")
 
 
-def test_s27_a_restored_configuration_replaces_the_nodes_own_and_a_learner_never_campaigns() -> None:
+@pytest.mark.scenario("S27")
+def test_a_restored_configuration_replaces_the_nodes_own_and_a_learner_never_campaigns() -> None:
     """It holds an uncommitted configuration of its own; the snapshot that it gets makes it a learner."""
     with World(seed=16, options=SMALL) as world:
         old = world.lead("n2")

@@ -52,6 +52,7 @@ def replace_n1(world):
     return True
 
 
+@pytest.mark.requirement(79, 125)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(1, 12))])
 def test_a_random_life_of_three_nodes(seed):
     chance, retries = Random(seed), NoEarlyRetry()

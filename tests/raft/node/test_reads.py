@@ -48,7 +48,8 @@ def follower_of(world: World, leader: SimNode) -> SimNode:
     return next(node for node in world.up() if node is not leader)
 
 
-def test_s29_a_follower_reads_what_was_acknowledged_a_moment_ago() -> None:
+@pytest.mark.scenario("S29")
+def test_a_follower_reads_what_was_acknowledged_a_moment_ago() -> None:
     """It has not even been told that this is committed when the read comes."""
     with World(seed=1) as world:
         leader = world.active_leader()
@@ -63,7 +64,8 @@ def test_s29_a_follower_reads_what_was_acknowledged_a_moment_ago() -> None:
         assert len(follower.loop.reads) == 0
 
 
-def test_s29_a_new_leader_answers_only_after_its_barrier() -> None:
+@pytest.mark.scenario("S29")
+def test_a_new_leader_answers_only_after_its_barrier() -> None:
     """Committed and acknowledged by a leader that is gone; its successor does not know that it is committed."""
     with World(seed=2) as world:
         old = world.active_leader()
@@ -88,7 +90,8 @@ def test_s29_a_new_leader_answers_only_after_its_barrier() -> None:
         assert new.applier.last_applied >= new.raft.term_start_index
 
 
-def test_s29_after_a_restart_of_everything_nothing_old_is_read() -> None:
+@pytest.mark.scenario("S29")
+def test_after_a_restart_of_everything_nothing_old_is_read() -> None:
     with World(seed=3) as world:
         world.done(world.active_leader(), "a")
         for name in world.voters:
@@ -101,7 +104,9 @@ def test_s29_after_a_restart_of_everything_nothing_old_is_read() -> None:
         assert {Asked(world, node, "a").answer() for node in nodes} == {True}
 
 
-def test_s30_a_leader_that_was_cut_off_with_a_minority_does_not_answer() -> None:
+@pytest.mark.scenario("S30")
+@pytest.mark.requirement(9)
+def test_a_leader_that_was_cut_off_with_a_minority_does_not_answer() -> None:
     """{n1 leads, n2} | {n3, n4, n5}: the others commit; here nobody hears the old value as if it were new."""
     with World(voters=("n1", "n2", "n3", "n4", "n5"), seed=4) as world:
         old = world.lead("n1")
@@ -140,7 +145,8 @@ def test_many_reads_of_one_turn_cost_one_round() -> None:
         assert sum(isinstance(each, ReadIndex) for *_, each in network.seen) == 1
 
 
-def test_s29_a_question_that_is_lost_ends_by_its_deadline() -> None:
+@pytest.mark.scenario("S29")
+def test_a_question_that_is_lost_ends_by_its_deadline() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         world.settle()

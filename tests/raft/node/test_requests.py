@@ -19,8 +19,9 @@ from .world import ELECTION_S, FakeConnection, World
 # -- the whole node -----------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S44")
 @pytest.mark.parametrize("how", ["term", "cut off", "step down", "disk", "stop"])
-def test_s44_five_proposals_two_reads_a_transfer_and_a_change_all_end(how: str) -> None:
+def test_five_proposals_two_reads_a_transfer_and_a_change_all_end(how: str) -> None:
     with World(seed=1) as world:
         old = world.active_leader()
         world.settle()
@@ -63,7 +64,8 @@ def test_s44_five_proposals_two_reads_a_transfer_and_a_change_all_end(how: str) 
         assert (len(old.loop.waiters), len(old.loop.reads), len(old.loop.transfers)) == (0, 0, 0)
 
 
-def test_s44_step_downs_leave_nothing_behind_at_a_node() -> None:
+@pytest.mark.scenario("S44")
+def test_step_downs_leave_nothing_behind_at_a_node() -> None:
     with World(voters=("n1",), seed=2) as world:
         leader = world.active_leader()
         sinks: list[Sink] = []
@@ -113,7 +115,8 @@ def test_questions_that_a_node_has_not_put_yet_when_it_stops_are_refused() -> No
 # -- the waiters alone --------------------------------------------------------------------------------
 
 
-def test_s44_ten_thousand_step_downs_leave_no_read_and_no_transfer_behind() -> None:
+@pytest.mark.scenario("S44")
+def test_ten_thousand_step_downs_leave_no_read_and_no_transfer_behind() -> None:
     reads, transfers = Reads(), Transfers()
     sinks: list[Sink] = []
     for number in range(10_000):

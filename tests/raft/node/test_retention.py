@@ -26,7 +26,8 @@ def work(world: World, node: SimNode, prefix: str, count: int) -> None:
         world.done(node, f"{prefix}{number}")
 
 
-def test_s33_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on() -> None:
+@pytest.mark.scenario("S33")
+def test_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on() -> None:
     total = FORGOTTEN_AT_ONCE + 20
     with World(seed=1, retention=Retention(20 * S, 0)) as world:
         leader = world.active_leader()
@@ -46,7 +47,8 @@ def test_s33_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on
         assert isinstance(world.error(successor, "command.get", id="op0"), NotFound)
 
 
-def test_s33_a_snapshot_from_the_middle_of_forgetting_is_gone_on_from_by_whoever_starts_or_was_away() -> None:
+@pytest.mark.scenario("S33")
+def test_a_snapshot_from_the_middle_of_forgetting_is_gone_on_from_by_whoever_starts_or_was_away() -> None:
     total = 100
     with World(seed=2, options=SMALL, retention=Retention(5 * S, 0)) as world:
         leader = world.active_leader()
@@ -76,7 +78,8 @@ def test_s33_a_snapshot_from_the_middle_of_forgetting_is_gone_on_from_by_whoever
         world.check_store()
 
 
-def test_s33_an_id_that_bears_its_time_is_refused_by_every_node_once_it_may_have_been_forgotten() -> None:
+@pytest.mark.scenario("S33")
+def test_an_id_that_bears_its_time_is_refused_by_every_node_once_it_may_have_been_forgotten() -> None:
     with World(seed=3, options=SMALL, retention=Retention(5 * S, 0)) as world:
         leader = world.active_leader()
         name = str(UUID(int=(leader.loop.cluster_time_ns() // 1_000_000) << 80 | 7 << 76 | 2 << 62 | 1))
@@ -123,6 +126,7 @@ def setting_changed() -> None:
         world.check_equal()
 
 
+@pytest.mark.scenario("S33")
 def test_the_setting_changes_with_the_leader_that_has_another_and_on_all_nodes_alike() -> None:
     setting_changed()
     with (

@@ -63,7 +63,8 @@ async def test_work_is_done_in_order_on_one_thread_and_its_end_is_heard_on_the_l
     await runner.close()
 
 
-async def test_s42_close_waits_for_what_is_under_way_and_begins_nothing_more() -> None:
+@pytest.mark.scenario("S42")
+async def test_close_waits_for_what_is_under_way_and_begins_nothing_more() -> None:
     runner, done = ThreadRunner(asyncio.get_running_loop(), "work"), Done()
     begun, release = threading.Event(), threading.Event()
     later: list[int] = []
@@ -203,7 +204,8 @@ class Node:
         return {thread for asked, thread in self.machine.asked if asked == what}
 
 
-async def test_s40_only_capturing_and_swapping_in_happen_on_the_loop() -> None:
+@pytest.mark.scenario("S40")
+async def test_only_capturing_and_swapping_in_happen_on_the_loop() -> None:
     here = threading.get_ident()
     giver, taker = Node(), Node()
     giver.keeper.take(LABEL)

@@ -93,7 +93,8 @@ def test_contents_cut_at_any_place_give_the_same_state(node: Node, seed: int) ->
     assert other.applier.last_applied == node.applier.last_applied == 12
 
 
-def test_s19_it_is_of_the_index_at_which_it_was_taken(node: Node) -> None:
+@pytest.mark.scenario("S19")
+def test_it_is_of_the_index_at_which_it_was_taken(node: Node) -> None:
     before, contents = node.state(), node.applier.capture()
     node.apply("d")
     other = Node()
@@ -160,7 +161,8 @@ def test_a_machine_without_state_has_no_chunk() -> None:
     }
 
 
-def test_s55_a_newer_version_or_other_machines_are_refused_before_anything_changes(node: Node) -> None:
+@pytest.mark.scenario("S55")
+def test_a_newer_version_or_other_machines_are_refused_before_anything_changes(node: Node) -> None:
     contents = b"".join(node.applier.capture())
     before = node.state()
     with pytest.raises(StorageFormatUnknown, match="format 3"):
@@ -233,9 +235,9 @@ def test_a_planted_fault_is_seen(function: Any, line: str, fault: str) -> None:
         for test in (
             test_any_flipped_bit_is_found_and_the_old_state_stays,
             test_any_shortening_and_any_addition_is_found,
-            test_s55_a_newer_version_or_other_machines_are_refused_before_anything_changes,
+            test_a_newer_version_or_other_machines_are_refused_before_anything_changes,
             test_one_machine_that_cannot_read_its_part_keeps_the_others_from_changing,
-            test_s19_it_is_of_the_index_at_which_it_was_taken,
+            test_it_is_of_the_index_at_which_it_was_taken,
         ):
             fresh = Node()
             fresh.apply("a", "b", "c")

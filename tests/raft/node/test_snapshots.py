@@ -94,7 +94,9 @@ def test_a_node_starts_from_its_snapshot_and_what_follows_it() -> None:
         assert again.replayed, "dedupe survives (S33)"
 
 
-def test_s15_s36_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_heartbeat() -> None:
+@pytest.mark.scenario("S15", "S36")
+@pytest.mark.requirement(90)
+def test_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_heartbeat() -> None:
     """The disk is slow and the snapshot comes in many parts, and meanwhile the leader serves."""
     with World(seed=2, options=SMALL) as world:
         leader, follower = left_behind(world, count=80)
@@ -121,7 +123,8 @@ def test_s15_s36_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_hea
         world.check_store()
 
 
-def test_s36_a_snapshot_goes_on_where_a_cut_stopped_it() -> None:
+@pytest.mark.scenario("S36")
+def test_a_snapshot_goes_on_where_a_cut_stopped_it() -> None:
     with World(seed=3, options=SMALL) as world:
         leader, follower = left_behind(world)
         network = Network(world)
@@ -136,7 +139,8 @@ def test_s36_a_snapshot_goes_on_where_a_cut_stopped_it() -> None:
         world.check_equal()
 
 
-def test_s19_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
+@pytest.mark.scenario("S19")
+def test_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
     with World(seed=4, options=SMALL) as world:
         leader = world.active_leader()
         for node in world.up():
@@ -161,9 +165,11 @@ def test_s19_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
         assert machine.state_hash() == leader.machine.state_hash()
 
 
+@pytest.mark.scenario("S20")
+@pytest.mark.requirement(80)
 @pytest.mark.parametrize("moment", range(0, 60, 3))
 @pytest.mark.endure
-def test_s20_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(moment: int) -> None:
+def test_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(moment: int) -> None:
     """Taking, publishing, compacting; receiving, publishing, resetting: after it the node goes on as the others."""
     with World(seed=5, options=SMALL) as world:
         leader, follower = left_behind(world)
@@ -203,7 +209,8 @@ def test_the_log_that_was_not_told_of_a_published_snapshot_is_repaired_at_the_ne
         world.check_equal()
 
 
-def test_s12_a_disk_that_fails_under_a_snapshot_ends_the_node() -> None:
+@pytest.mark.scenario("S12")
+def test_a_disk_that_fails_under_a_snapshot_ends_the_node() -> None:
     with World(seed=7, options=SMALL) as world:
         leader = world.active_leader()
         error = StorageError("fsync failed")
@@ -226,8 +233,9 @@ def _raise(*_: object, **__: object) -> object:
     raise Broken
 
 
+@pytest.mark.scenario("S41")
 @pytest.mark.parametrize("where", ["capture", "write", "taken", "read", "store", "prepare", "adopt", "observer"])
-def test_s41_whatever_raises_in_the_work_with_snapshots_ends_the_node_loudly(where: str) -> None:
+def test_whatever_raises_in_the_work_with_snapshots_ends_the_node_loudly(where: str) -> None:
     with World(seed=14, options=SMALL) as world:
         leader, follower = left_behind(world)
         giving: dict[str, tuple[object, str]] = {
@@ -253,7 +261,8 @@ def test_s41_whatever_raises_in_the_work_with_snapshots_ends_the_node_loudly(whe
         assert not victim.loop.holds_lease()
 
 
-def test_s11_without_room_for_a_snapshot_the_node_serves_on_and_tries_again() -> None:
+@pytest.mark.scenario("S11")
+def test_without_room_for_a_snapshot_the_node_serves_on_and_tries_again() -> None:
     with World(seed=8, options=SMALL) as world:
         leader = world.active_leader()
         for node in world.up():
@@ -271,8 +280,9 @@ def test_s11_without_room_for_a_snapshot_the_node_serves_on_and_tries_again() ->
         world.until(lambda: leader.raft.log.previous_index > 0)
 
 
+@pytest.mark.scenario("S11", "S33")
 @pytest.mark.parametrize("trouble", ["damaged", "full"])
-def test_s11_s33_a_snapshot_that_arrives_damaged_or_finds_no_room_is_sent_anew(trouble: str) -> None:
+def test_a_snapshot_that_arrives_damaged_or_finds_no_room_is_sent_anew(trouble: str) -> None:
     with World(seed=9, options=SMALL) as world:
         leader, follower = left_behind(world)
         before = follower.machine.state_hash()
@@ -333,7 +343,8 @@ def test_two_snapshots_that_are_complete_within_one_turn_are_both_taken_in() -> 
         world.check_equal()
 
 
-def test_s36_whoever_leads_no_more_sends_no_part_that_was_still_being_read() -> None:
+@pytest.mark.scenario("S36")
+def test_whoever_leads_no_more_sends_no_part_that_was_still_being_read() -> None:
     """It would keep followers from electing another one."""
     with World(seed=16, options=SMALL) as world:
         leader, follower = left_behind(world)
@@ -355,7 +366,8 @@ def test_s36_whoever_leads_no_more_sends_no_part_that_was_still_being_read() -> 
         world.check_equal()
 
 
-def test_s55_a_snapshot_of_a_later_version_stops_the_node_with_the_state_that_it_had() -> None:
+@pytest.mark.scenario("S55")
+def test_a_snapshot_of_a_later_version_stops_the_node_with_the_state_that_it_had() -> None:
     with World(seed=11, options=SMALL) as world:
         leader, follower = left_behind(world)
         before, applied = follower.machine.state_hash(), follower.applier.last_applied
@@ -372,7 +384,8 @@ def test_s55_a_snapshot_of_a_later_version_stops_the_node_with_the_state_that_it
         work(world, leader, 100, 3)
 
 
-def test_s44_those_who_wait_for_what_came_as_a_snapshot_hear_of_it() -> None:
+@pytest.mark.scenario("S44")
+def test_those_who_wait_for_what_came_as_a_snapshot_hear_of_it() -> None:
     """A leader is cut off with commands under way; when it is back the others have gone on so far that it
     gets their snapshot: what became of its entries it never learns, of its commands it does."""
     with World(seed=12, options=SMALL) as world:

@@ -17,7 +17,8 @@ from fencepost.raft.ports import AnswerStatus, Wait
 from .world import ELECTION_S, ResourceSpec, World
 
 
-def test_s07_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
+@pytest.mark.scenario("S07")
+def test_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
     """S07: the write never completes; another node leads within five timeouts, waiting clients hear
     'unknown', and nothing is executed under the old token any more."""
     with World(seed=7) as world:
@@ -44,7 +45,8 @@ def test_s07_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
         world.check_store()
 
 
-def test_s07_short_stall_costs_no_leadership() -> None:
+@pytest.mark.scenario("S07")
+def test_short_stall_costs_no_leadership() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         term = leader.raft.current_term
@@ -58,7 +60,8 @@ def test_s07_short_stall_costs_no_leadership() -> None:
         assert leader.raft.current_term == term
 
 
-def test_s40_loop_that_stalled_gives_up_before_any_effect() -> None:
+@pytest.mark.scenario("S40")
+def test_loop_that_stalled_gives_up_before_any_effect() -> None:
     """S40: the process stands still for three timeouts with commands ready to go; on waking it
     executes nothing under its old token."""
     with World(seed=3) as world:
@@ -78,8 +81,10 @@ def test_s40_loop_that_stalled_gives_up_before_any_effect() -> None:
         assert all(operation.token != token for operation in world.specs[0].store.operations)
 
 
+@pytest.mark.scenario("S40")
+@pytest.mark.requirement(27)
 @pytest.mark.parametrize("isolated", [False, True])
-def test_s40_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
+def test_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
     """Also when no other node took over: the stall itself costs the authority."""
     with World(seed=4) as world:
         leader = world.active_leader()
@@ -98,7 +103,8 @@ def test_s40_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
         assert authority.revoked
 
 
-def test_s40_a_stall_beyond_its_bound_costs_the_leadership_although_the_lease_still_holds() -> None:
+@pytest.mark.scenario("S40")
+def test_a_stall_beyond_its_bound_costs_the_leadership_although_the_lease_still_holds() -> None:
     options = Options(
         election_timeout=300 * MILLISECOND, heartbeat_interval=50 * MILLISECOND, stall_bound=100 * MILLISECOND
     )
@@ -114,7 +120,8 @@ def test_s40_a_stall_beyond_its_bound_costs_the_leadership_although_the_lease_st
         world.active_leader()
 
 
-def test_s12_failed_storage_ends_the_node_and_its_waiters_hear_unknown() -> None:
+@pytest.mark.scenario("S12")
+def test_failed_storage_ends_the_node_and_its_waiters_hear_unknown() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -208,6 +215,7 @@ def _expiry(world: World, node: Any) -> None:
     node.loop.waiters.expire = _raise
 
 
+@pytest.mark.scenario("S41")
 @pytest.mark.parametrize(
     "plant",
     [
@@ -226,7 +234,7 @@ def _expiry(world: World, node: Any) -> None:
         _expiry,
     ],
 )
-def test_s41_whatever_raises_ends_the_node_loudly(plant: Callable[[World, Any], None]) -> None:
+def test_whatever_raises_ends_the_node_loudly(plant: Callable[[World, Any], None]) -> None:
     """S41: observer, apply, sink, completion or timer: within a second the node is marked failed, has
     no authority, and the others go on."""
     with World(seed=6) as world:
@@ -247,7 +255,8 @@ def test_s41_whatever_raises_ends_the_node_loudly(plant: Callable[[World, Any], 
         assert connection.only(request).status == AnswerStatus.DONE
 
 
-def test_s59_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
+@pytest.mark.scenario("S59")
+def test_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
     """S59 (ii): no node skips the entry, none looks healthy, none leads."""
     with World(seed=8) as world:
         leader = world.active_leader()
@@ -275,7 +284,8 @@ def test_s59_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
         assert world.connection.only(request).status == AnswerStatus.UNKNOWN
 
 
-def test_s59_memory_error_on_one_node_stops_only_that_node() -> None:
+@pytest.mark.scenario("S59")
+def test_memory_error_on_one_node_stops_only_that_node() -> None:
     with World(seed=9) as world:
         leader = world.active_leader()
         follower = next(node for node in world.up() if node is not leader)
@@ -290,7 +300,8 @@ def test_s59_memory_error_on_one_node_stops_only_that_node() -> None:
         world.done(leader, "b")
 
 
-def test_s55_s59_unknown_kind_stops_the_node_before_it() -> None:
+@pytest.mark.scenario("S55", "S59")
+def test_unknown_kind_stops_the_node_before_it() -> None:
     with World(seed=10) as world:
         leader = world.active_leader()
         leader.loop.propose_internal(77, [b"?"], leader.service._proposals, [])
@@ -344,6 +355,7 @@ def test_what_waits_for_writes_is_bounded_in_bytes() -> None:
         world.until(lambda: world.answered(requests), within_s=10.0)
 
 
+@pytest.mark.scenario("S33")
 def test_committed_states_are_equal_after_a_restart_of_everything() -> None:
     with World(seed=14) as world:
         leader = world.active_leader()

@@ -196,7 +196,8 @@ def test_everything_that_one_step_can_want_in_its_order() -> None:
     assert sink.heard == "ready"
 
 
-def test_s05_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike() -> None:
+@pytest.mark.scenario("S05")
+def test_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike() -> None:
     chunk = ReadChunk("n3", InstallSnapshot(2, RECEIVED, 0, b"", 0), 10, 2)
     with witnessing() as witness:
         loop = witness.make(Effects(sends=[Send("n2", TimeoutNow(2), 1), Send("n4", TimeoutNow(2), 2)], chunks=[chunk]))
@@ -208,6 +209,7 @@ def test_s05_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_ali
         assert witness.seen == ["send n2", "send n4", "read for n3"]
 
 
+@pytest.mark.scenario("S19")
 @pytest.mark.parametrize(
     ("effects", "words"),
     [
@@ -216,7 +218,7 @@ def test_s05_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_ali
         (Effects(restore=RECEIVED._replace(last_index=4)), "restore to 4, and 5 is applied"),
     ],
 )
-def test_s19_a_step_that_does_not_fit_what_is_applied_ends_the_node(effects: Effects, words: str) -> None:
+def test_a_step_that_does_not_fit_what_is_applied_ends_the_node(effects: Effects, words: str) -> None:
     with witnessing() as witness:
         loop = witness.make(effects)
         loop.applier.last_applied = 5
@@ -238,7 +240,7 @@ def test_entries_that_are_on_disk_only_are_not_skipped_where_nobody_reads_them()
 
 def both() -> None:
     test_everything_that_one_step_can_want_in_its_order()
-    test_s05_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike()
+    test_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike()
 
 
 @pytest.mark.parametrize(

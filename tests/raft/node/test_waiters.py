@@ -74,7 +74,8 @@ def test_a_batch_may_be_applied_in_parts(waiters: Waiters, sink: Sink) -> None:
     assert sink.heard == {"a": "applied 5:2", "b": "applied 6:2", "c": "applied 7:2"}
 
 
-def test_s44_another_term_at_the_index_means_lost(waiters: Waiters, sink: Sink) -> None:
+@pytest.mark.scenario("S44")
+def test_another_term_at_the_index_means_lost(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b", "c"], 5, 2)
     waiters.leadership_lost(100)
     apply(waiters, 5, 2, 3)
@@ -85,7 +86,8 @@ def test_s44_another_term_at_the_index_means_lost(waiters: Waiters, sink: Sink) 
     assert len(waiters) == 0
 
 
-def test_s44_what_nothing_decides_is_unknown_at_its_time_and_not_before(waiters: Waiters, sink: Sink) -> None:
+@pytest.mark.scenario("S44")
+def test_what_nothing_decides_is_unknown_at_its_time_and_not_before(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a"], 5, 2)
     waiters.expire(10**18)
     assert not sink.heard, "a leader's own proposals have no time limit here"
@@ -99,7 +101,8 @@ def test_s44_what_nothing_decides_is_unknown_at_its_time_and_not_before(waiters:
     assert sink.heard == {"a": "unknown"}
 
 
-def test_s31_overtaken_on_this_node_is_not_lost(waiters: Waiters, sink: Sink) -> None:
+@pytest.mark.scenario("S31")
+def test_overtaken_on_this_node_is_not_lost(waiters: Waiters, sink: Sink) -> None:
     """n1 proposed 5..7 in term 2, lost them to another leader's log, and leads again in term 4 with
     its own entry at 6. Another node that still holds 5..7 of term 2 may yet commit them."""
     waiters.add(sink, ["a", "b", "c"], 5, 2)
@@ -165,7 +168,8 @@ def test_abandoned_waiters_are_unknown(waiters: Waiters, sink: Sink) -> None:
     assert len(waiters) == 0
 
 
-def test_s44_ten_thousand_step_downs_leave_nothing_behind(waiters: Waiters, sink: Sink) -> None:
+@pytest.mark.scenario("S44")
+def test_ten_thousand_step_downs_leave_nothing_behind(waiters: Waiters, sink: Sink) -> None:
     first = 1
     for number in range(10_000):
         term = 2 * number + 1

@@ -78,7 +78,8 @@ def test_a_start_holds_a_window_and_applies_the_rest_from_the_disk() -> None:
         world.check_equal()
 
 
-def test_s29_a_node_that_still_applies_what_it_has_on_disk_does_not_say_that_its_state_is_new() -> None:
+@pytest.mark.scenario("S29")
+def test_a_node_that_still_applies_what_it_has_on_disk_does_not_say_that_its_state_is_new() -> None:
     with World(seed=2, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)
@@ -96,7 +97,8 @@ def test_s29_a_node_that_still_applies_what_it_has_on_disk_does_not_say_that_its
         assert again.loop.stale_read_age_ns() is not None
 
 
-def test_s54_a_leader_that_still_applies_what_it_has_on_disk_starts_no_effect() -> None:
+@pytest.mark.scenario("S54")
+def test_a_leader_that_still_applies_what_it_has_on_disk_starts_no_effect() -> None:
     """All three start anew, and the one that leads first has the slowest disk."""
     with World(seed=3, options=SMALL) as world:
         leader = world.active_leader()

@@ -32,9 +32,10 @@ def drawing(machine: OutboxMachine) -> int:
     return len(machine.captures.active)
 
 
+@pytest.mark.scenario("S19")
 @pytest.mark.usefixtures("one_a_chunk")
 @pytest.mark.parametrize("seed", range(20))
-def test_s19_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> None:
+def test_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> None:
     walk = Walk(seed)
     open_captures: list[tuple[list[bytes], list[bytes], Iterator[bytes]]] = []
     ended = 0
@@ -59,7 +60,8 @@ def test_s19_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> N
     assert drawing(walk.machine) == 0
 
 
-def test_s19_restore_and_replay_equal_a_machine_that_never_was_restored() -> None:
+@pytest.mark.scenario("S19")
+def test_restore_and_replay_equal_a_machine_that_never_was_restored() -> None:
     walk = Walk(1)
     for _ in range(STEPS // 2):
         walk.step(checked=False)
@@ -73,7 +75,8 @@ def test_s19_restore_and_replay_equal_a_machine_that_never_was_restored() -> Non
     assert restored.state_hash() == walk.machine.state_hash()
 
 
-def test_s19_a_capture_outlives_the_state_that_it_is_of() -> None:
+@pytest.mark.scenario("S19")
+def test_a_capture_outlives_the_state_that_it_is_of() -> None:
     walk = Walk(2)
     for _ in range(STEPS):
         walk.step(checked=False)
@@ -98,7 +101,8 @@ def test_an_open_capture_does_not_see_changes_to_a_state_adopted_since() -> None
     assert list(chunks) == expected
 
 
-def test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scenario("S19")
+def test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another thread may change an operation when half of its fields have been read."""
     script = Script()
     script.activate(1)
@@ -123,7 +127,8 @@ def test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytes
     assert cut
 
 
-def test_s19_drawn_on_a_thread_while_the_machine_goes_on() -> None:
+@pytest.mark.scenario("S19")
+def test_drawn_on_a_thread_while_the_machine_goes_on() -> None:
     script = Script()
     script.activate(1)
     operations = [script.machine.apply(_submitted(script, f"op{number}")).operation for number in range(3000)]
@@ -239,7 +244,7 @@ def any_walk() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
         for seed in range(20):
-            test_s19_applies_between_any_two_chunks_change_nothing_of_it(seed)
+            test_applies_between_any_two_chunks_change_nothing_of_it(seed)
 
 
 def copies() -> None:
@@ -250,7 +255,7 @@ def copies() -> None:
 
 def cut_through() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
-        test_s19_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch)
+        test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch)
 
 
 @pytest.mark.parametrize(
@@ -272,7 +277,7 @@ def cut_through() -> None:
             capture.Capture.__init__,
             "dict(by_index.parts)",
             "by_index.parts",
-            test_s19_a_capture_outlives_the_state_that_it_is_of,
+            test_a_capture_outlives_the_state_that_it_is_of,
         ),
         (capture.Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),
         (

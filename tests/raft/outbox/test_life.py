@@ -178,7 +178,8 @@ def test_the_next_leader_of_a_keyed_resource_does_not_repeat_what_is_not_wanted(
     assert operation.state is OperationState.IN_DOUBT
 
 
-def test_s47_a_cancel_of_a_leader_that_is_one_no_longer_is_void() -> None:
+@pytest.mark.scenario("S47")
+def test_a_cancel_of_a_leader_that_is_one_no_longer_is_void() -> None:
     script = leading()
     operation = script.submit("a")
     script.activate(4)
@@ -310,6 +311,7 @@ def dead(script: Script, name: str = "a", lane: str = "k") -> Operation:
     return operation
 
 
+@pytest.mark.scenario("S51")
 def test_a_redriven_command_keeps_its_id_and_history_and_takes_a_new_place_in_its_lane() -> None:
     script = leading()
     operation = dead(script)
@@ -424,7 +426,8 @@ def test_a_resource_resolves_what_is_in_doubt(finding: Finding, state: str) -> N
     assert operation.result == (b"7" if finding is Finding.DONE else b"")
 
 
-def test_s55_a_finding_that_this_version_does_not_know_stops_the_node() -> None:
+@pytest.mark.scenario("S55")
+def test_a_finding_that_this_version_does_not_know_stops_the_node() -> None:
     script = leading()
     with pytest.raises(UnknownEntry):
         script.write(Resolve("a", 9, 0, None, b"", ""))

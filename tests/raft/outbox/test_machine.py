@@ -45,6 +45,7 @@ def test_a_command_is_committed_where_it_stands_in_the_log(script: Script) -> No
     assert script.machine.by_index[2] is script.machine.operations["b"] is operation
 
 
+@pytest.mark.scenario("S34")
 def test_same_id_and_payload_joins_the_one_that_is_pending(script: Script) -> None:
     """S34 (ii): sent to two nodes at once, it stands in the log twice and is one operation."""
     first = script.submit_result("k", b"1")
@@ -54,6 +55,8 @@ def test_same_id_and_payload_joins_the_one_that_is_pending(script: Script) -> No
     assert len(script.machine.pending[RESOURCE]) == 1
 
 
+@pytest.mark.scenario("S31")
+@pytest.mark.requirement(80)
 def test_same_id_after_the_outcome_gives_the_first_result(script: Script) -> None:
     """S31: the client heard "unknown" and asks again under the same id."""
     operation = script.submit("k", b"1")
@@ -65,6 +68,7 @@ def test_same_id_after_the_outcome_gives_the_first_result(script: Script) -> Non
     assert not script.machine.pending[RESOURCE]
 
 
+@pytest.mark.scenario("S34")
 @pytest.mark.parametrize(
     "other",
     [
@@ -83,6 +87,7 @@ def test_same_id_for_another_command_is_refused(script: Script, other: Command) 
     assert len(script.machine.operations) == 1
 
 
+@pytest.mark.scenario("S34")
 def test_reordered_json_keys_are_the_same_request(script: Script) -> None:
     """S34 (iii): by the canonical form, which is made before submission."""
     script.submit("k", values.encode({"b": 1, "a": 2}))
@@ -94,6 +99,7 @@ def test_names_that_run_into_each_other_are_different_commands(script: Script) -
     assert script.write(Command("k", "a", "bc", "", b"")).reused
 
 
+@pytest.mark.scenario("S33")
 def test_ten_thousand_others_do_not_push_an_operation_out() -> None:
     """S33: nothing forgets by count or by a clock."""
     machine = OutboxMachine()
@@ -127,6 +133,7 @@ def test_the_same_row_twice_dispatches_once(script: Script) -> None:
     assert script.dispatch((operation, 1)) == []
 
 
+@pytest.mark.scenario("S47")
 def test_dispatch_carried_into_a_later_term_is_a_no_op(script: Script) -> None:
     """S47: the entry's own term and its token disagree, so another leader appended it."""
     operation = script.submit("a")
@@ -187,6 +194,8 @@ def test_success_told_by_a_former_leader_counts(script: Script) -> None:
     assert script.succeed(operation, 1, token=old) == [operation]
 
 
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(12)
 @pytest.mark.parametrize("verdict", FAILURES)
 def test_failure_told_by_a_former_leader_is_a_no_op(script: Script, verdict: Verdict) -> None:
     """S47: "mark #9 failed, term 4" appended in term 5."""
@@ -214,6 +223,7 @@ def test_failure_of_an_attempt_that_is_not_under_way_is_a_no_op(script: Script, 
     assert (operation.state, operation.failures) == ("retry-wait", 1)
 
 
+@pytest.mark.scenario("S51", "S53")
 def test_retry_keeps_count_and_time_over_a_change_of_leader(script: Script) -> None:
     """S51, S53: neither attempts nor back-off are reset by a failover."""
     operation = script.submit("a")
@@ -231,6 +241,7 @@ def test_retry_keeps_count_and_time_over_a_change_of_leader(script: Script) -> N
     assert operation.next_try_ns == 0
 
 
+@pytest.mark.scenario("S51")
 @pytest.mark.parametrize(("verdict", "state"), [(Verdict.FAILED, "failed"), (Verdict.DEAD, "dead")])
 def test_definite_failure_ends_the_operation_and_stays(script: Script, verdict: Verdict, state: str) -> None:
     """S51: the head of a lane is out of the way by a committed entry, and its letter is kept."""
@@ -244,6 +255,7 @@ def test_definite_failure_ends_the_operation_and_stays(script: Script, verdict: 
     assert script.succeed(head, 1) == ([head] if verdict is Verdict.DEAD else [])
 
 
+@pytest.mark.scenario("S50", "S53")
 @pytest.mark.parametrize(("next_try_ns", "state"), [(0, "committed"), (77, "retry-wait")])
 def test_not_attempted_is_not_failed(script: Script, next_try_ns: int, state: str) -> None:
     """S50, S53: "we lost leadership" is charged to nobody."""
@@ -275,6 +287,8 @@ def test_outcomes_about_unknown_indexes_are_no_ops(script: Script) -> None:
 # -- activation ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S50")
+@pytest.mark.requirement(62)
 @pytest.mark.parametrize(
     ("guarantee", "state"), [("fenced", "committed"), ("keyed", "committed"), ("naked", "in-doubt")]
 )
@@ -311,6 +325,7 @@ def test_stale_activation_is_a_no_op(script: Script) -> None:
     assert len(script.machine.activations) == 1
 
 
+@pytest.mark.scenario("S52")
 def test_a_lane_keeps_its_order_over_retry_and_failover(script: Script) -> None:
     """S52: B never moves past A, whatever happens to A, and no-op entries between them do not matter."""
     a = script.submit("A", lane="k")
@@ -328,6 +343,7 @@ def test_a_lane_keeps_its_order_over_retry_and_failover(script: Script) -> None:
     assert list(lane_violations(script.machine)) == []
 
 
+@pytest.mark.scenario("S52")
 def test_lane_violations_sees_an_overtaking(script: Script) -> None:
     script.submit("A", lane="k")
     b = script.submit("B", lane="k")
@@ -356,6 +372,7 @@ def test_history_has_a_bound_and_keeps_its_first_row(script: Script) -> None:
     assert operation.history[-1].attempt == HISTORY_ROWS_MAX + 4
 
 
+@pytest.mark.scenario("S55")
 @pytest.mark.parametrize(
     "data",
     [
@@ -385,6 +402,8 @@ def test_unknown_verdict_stops_the_node_and_changes_nothing(script: Script) -> N
     assert script.machine.state_hash() == before
 
 
+@pytest.mark.scenario("S20")
+@pytest.mark.requirement(80)
 def test_an_entry_is_never_applied_twice(script: Script) -> None:
     """S20: state and applied index are one thing."""
     script.submit("a")

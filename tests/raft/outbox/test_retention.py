@@ -67,6 +67,7 @@ def test_a_hash_without_the_uuid_variant_is_not_taken_for_expired(script: Script
     assert is_expired(script.machine, "00000000-1234-7abc-3def-0123456789ab") is refused
 
 
+@pytest.mark.scenario("S33")
 def test_what_has_not_ended_and_dead_letters_are_never_forgotten(script: Script) -> None:
     script.submit("open")
     waits, doubtful, dead = (script.submit(name) for name in ("waits", "doubtful", "dead"))
@@ -96,6 +97,7 @@ def test_no_more_than_so_many_are_remembered_once_they_are_old_enough(script: Sc
     assert list(script.machine.operations) == ["op2", "op3", "op4"]
 
 
+@pytest.mark.scenario("S33")
 def test_the_watermark_stands_before_everything_that_is_remembered(script: Script) -> None:
     machine = script.machine
     done(script, "a")
@@ -127,6 +129,7 @@ def test_without_settings_nothing_is_forgotten(script: Script) -> None:
     assert script.machine.next_forgetting_ns() == 0
 
 
+@pytest.mark.scenario("S33")
 def test_an_id_that_bears_its_time_and_was_forgotten_is_refused_and_a_younger_one_is_not(script: Script) -> None:
     old, other = id_made_at(script.time_ns), id_made_at(script.time_ns - HOUR_NS, 7)
     done(script, old)
@@ -161,6 +164,7 @@ def test_one_entry_forgets_a_bounded_number_and_all_that_ended_together(script: 
     assert script.machine.forgotten == FORGOTTEN_AT_ONCE + 40
 
 
+@pytest.mark.scenario("S33")
 def test_a_machine_from_a_snapshot_forgets_with_the_same_entry(script: Script) -> None:
     for number in range(10):
         done(script, id_made_at(script.time_ns, number))
@@ -179,7 +183,8 @@ def test_a_machine_from_a_snapshot_forgets_with_the_same_entry(script: Script) -
     assert restored.forgotten == script.machine.forgotten
 
 
-def test_s19_what_is_forgotten_while_a_snapshot_is_drawn_is_in_it_and_what_was_before_is_not(script: Script) -> None:
+@pytest.mark.scenario("S19")
+def test_what_is_forgotten_while_a_snapshot_is_drawn_is_in_it_and_what_was_before_is_not(script: Script) -> None:
     done(script, "gone")
     script.time_ns += HOUR_NS
     script.write(Tick())

@@ -143,7 +143,8 @@ def test_a_head_of_this_version_with_another_sum_is_refused(terms: list[int]) ->
     assert before.state_digest() == digest
 
 
-def test_s19_a_capture_that_missed_a_change_is_refused_by_whoever_reads_it() -> None:
+@pytest.mark.scenario("S19")
+def test_a_capture_that_missed_a_change_is_refused_by_whoever_reads_it() -> None:
     """Every checksum of it is right: only the machine that it was captured of knows better."""
     script = Script()
     script.activate(1)

@@ -28,6 +28,7 @@ def new_walk(seed: int) -> Walk:
     return walk
 
 
+@pytest.mark.requirement(55)
 @pytest.mark.parametrize("seed", [*SEEDS[:8], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[8:])])
 def test_invariants_hold_after_every_entry(seed: int) -> None:
     walk = new_walk(seed)
@@ -66,6 +67,7 @@ def test_replicas_that_apply_the_same_log_have_the_same_state(seed: int) -> None
     assert replica.state_hash() == walk.machine.state_hash()
 
 
+@pytest.mark.scenario("S20", "S33")
 @pytest.mark.parametrize("seed", SEEDS[:10])
 def test_a_snapshot_at_any_index_continues_to_the_same_state(seed: int) -> None:
     """S33: dedupe, counts, tokens and time are part of it; nothing else is needed to go on."""

@@ -135,6 +135,7 @@ def test_dead_before_every_call(tmp_path: Path) -> None:
         look(subject, "abcd")
 
 
+@pytest.mark.scenario("S48")
 def test_frozen_before_every_call_while_another_leads(tmp_path: Path) -> None:
     """The successor does all of its work and never waits. On waking the old one is refused, or had done it before."""
     trace = calls_of(tmp_path / "measured")
@@ -288,6 +289,7 @@ async def test_a_full_disk_is_no_failure_of_a_command(tmp_path: Path) -> None:
     await resource.close()
 
 
+@pytest.mark.scenario("S48")
 @pytest.mark.endure
 @pytest.mark.parametrize("part", range(PARTS))
 def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: int) -> None:

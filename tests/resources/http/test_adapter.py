@@ -216,6 +216,7 @@ async def test_equal_errors_in_a_row_are_one_that_is_kept(open_http: Open) -> No
 # -- no answer ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S53")
 async def test_a_server_that_is_away_was_not_attempted(open_http: Open) -> None:
     """It is the endpoint that is away: nothing more is started there before it was claimed again (S53)."""
     with pytest.raises(ResourceUnavailable, match="cannot be reached") as away:
@@ -276,6 +277,7 @@ async def test_a_frozen_server_is_given_up_and_its_late_effect_recognised(http_a
 # -- the horizon ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S50")
 async def test_past_the_horizon_nothing_is_sent_again(http_api: HttpApi, open_http: Open) -> None:
     """The API has forgotten the key by then: a repeat would be a second effect."""
     resource = await open_http()

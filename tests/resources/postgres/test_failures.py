@@ -25,9 +25,9 @@ from ...servers.cutting import way_to
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running
 from ...waiting import eventually, eventually_async
-from .child import SCHEMA, SQL, attempt_at
 from ..server_subjects import MS, PostgresSubject
 from ..subjects import attempt, token
+from .child import SCHEMA, SQL, attempt_at
 
 __all__ = ["postgres", "postgres_server"]
 

@@ -119,6 +119,7 @@ async def test_off_nobody_looks(ledger: Ledger) -> None:
     assert (await ledger.resource.mode()).unfenced == 0
 
 
+@pytest.mark.requirement(103)
 @both_designs
 async def test_observing_applies_and_counts_what_shows_no_token_statement_by_statement(ledger: Ledger) -> None:
     report = await ledger.to(FenceMode.OBSERVE)
@@ -161,6 +162,7 @@ async def test_what_is_rolled_back_counts_nothing_and_nobody_waits_for_anybody(l
     assert (row["role"], row["application"], row["statements"]) == ("owner", "job b", 1)
 
 
+@pytest.mark.requirement(113)
 @both_designs
 async def test_enforcing_refuses_what_shows_no_token_and_nothing_else(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
@@ -221,6 +223,7 @@ async def shown(ledger: Ledger, term: int, *, cluster: str = "cluster", then: st
     )
 
 
+@pytest.mark.requirement(111)
 async def test_another_program_may_show_the_token_that_it_was_given(ledger: Ledger) -> None:
     ledger.beside("DROP TRIGGER add_up ON entries")
     await ledger.to(FenceMode.OBSERVE)
@@ -271,6 +274,7 @@ async def test_nobody_passes_the_fence_while_a_shown_token_is_written_with(ledge
 # -- steps -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.requirement(110)
 async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
@@ -308,6 +312,7 @@ async def test_only_who_holds_the_fence_changes_the_mode(ledger: Ledger) -> None
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).mode is FenceMode.OBSERVE
 
 
+@pytest.mark.requirement(112, 114)
 @pytest.mark.parametrize("isolation", [pytest.param("read committed", marks=endure), "repeatable read"])
 async def test_a_write_that_began_before_the_step_counts_against_it(ledger: Ledger, isolation: str) -> None:
     """Between reading the counts and refusing nothing slips through, whatever snapshot the other one has."""

@@ -84,6 +84,7 @@ async def test_a_payload_that_is_no_json_comes_as_bytes(open_python: Open) -> No
     assert seen == [b"\xff no json"]
 
 
+@pytest.mark.requirement(54)
 async def test_the_context_names_the_attempt(open_python: Open) -> None:
     contexts: list[EffectContext] = []
     await run(await open_python(lambda context, payload: contexts.append(context)), term=9)

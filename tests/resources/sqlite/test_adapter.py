@@ -347,6 +347,7 @@ async def test_a_constraint_that_speaks_up_at_commit(open_ledger: Open, path: Pa
     assert query(path, "SELECT account FROM postings") == [("a",)]
 
 
+@pytest.mark.requirement(51)
 async def test_disk_full_applies_nothing_and_recovers(open_ledger: Open, path: Path) -> None:
     resource = await open_ledger()
     await run(resource, {"account": "first", "cents": 1})
@@ -404,6 +405,7 @@ async def test_a_file_moved_away_is_not_made_anew(open_ledger: Open, path: Path)
     assert query(path, "SELECT account FROM entries") == [("a",)]
 
 
+@pytest.mark.requirement(120)
 async def test_a_file_replaced_by_its_backup_must_be_claimed_first(open_ledger: Open, path: Path) -> None:
     resource = await open_ledger()
     await resource.claim(token(1), "n1")
@@ -475,6 +477,8 @@ async def test_a_batch_beyond_the_limit_is_a_bug_of_the_caller(open_ledger: Open
 # -- the pause and the thread -----------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S47")
+@pytest.mark.requirement(78, 121)
 async def test_a_leader_that_sleeps_in_its_effect_is_refused_when_it_wakes(open_ledger: Open, path: Path) -> None:
     """S47, the demonstration: the pause holds no lock, and a newer leader passes in it."""
     newer = await open_ledger()

@@ -82,6 +82,7 @@ async def test_off_nobody_looks(ledger: Ledger) -> None:
     assert (await ledger.resource.mode()).unfenced == 0
 
 
+@pytest.mark.requirement(103)
 async def test_observing_applies_and_counts_what_shows_no_token_row_by_row(ledger: Ledger) -> None:
     report = await ledger.to(FenceMode.OBSERVE)
     assert (report.mode, report.guarded, report.unguarded) == (FenceMode.OBSERVE, ["entries", "totals"], [])
@@ -104,6 +105,7 @@ async def test_observing_applies_and_counts_what_shows_no_token_row_by_row(ledge
     assert ledger.beside("SELECT cents FROM totals WHERE account = 'a'") == [(4,)]
 
 
+@pytest.mark.requirement(113)
 async def test_enforcing_refuses_what_shows_no_token_and_nothing_else(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.to(FenceMode.ENFORCE)
@@ -138,6 +140,7 @@ async def test_the_pass_is_seen_by_nobody_else_and_never_stays(ledger: Ledger) -
     assert ledger.beside("SELECT count(*) FROM fencepost_pass") == [(0,)]
 
 
+@pytest.mark.requirement(110, 112)
 async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)

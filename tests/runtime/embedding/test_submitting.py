@@ -66,8 +66,9 @@ async def proposed(second: FencepostError) -> object:
         await submissions.end(second)
 
 
+@pytest.mark.scenario("S44")
 @pytest.mark.parametrize("refusal", [ClusterMismatch, PermissionDenied, CommandInvalid, OperationIdExpired])
-def test_s44_who_refuses_a_connection_says_nothing_of_what_was_tried_before(refusal) -> None:
+def test_who_refuses_a_connection_says_nothing_of_what_was_tried_before(refusal) -> None:
     with pytest.raises(OutcomeUnknown, match="op-1 may have been executed"):
         asyncio.run(proposed(refusal("no")))
 

@@ -28,6 +28,7 @@ class Etcd(Server):
         return httpx.post(url, json=body, timeout=60, trust_env=False).raise_for_status().json()
 
 
+@pytest.mark.requirement(35)
 @pytest.mark.endure
 def test_the_winner_of_an_etcd_election_fences_out_one_whose_lease_expired():
     name = base64.b64encode(b"scheduler").decode()

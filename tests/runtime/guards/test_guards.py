@@ -73,6 +73,7 @@ def file(tmp_path):
     return str(tmp_path / "app.db")
 
 
+@pytest.mark.requirement(37, 111)
 @pytest.mark.parametrize(
     ("driver", "place"),
     [
@@ -110,6 +111,7 @@ async def test_asyncio_drivers(driver, url):
                 await guard_async(connection, shown)
 
 
+@pytest.mark.requirement(51)
 def test_sqlite_keeps_a_successor_out_until_the_commit_and_unlocks_on_refusal(file):
     with closing(sqlite3.connect(file)) as old, closing(sqlite3.connect(file, timeout=0)) as new:
         with old:
@@ -126,6 +128,7 @@ def test_sqlite_keeps_a_successor_out_until_the_commit_and_unlocks_on_refusal(fi
         guard(new, token(2))
 
 
+@pytest.mark.requirement(36)
 @pytest.mark.parametrize("shown", [FencingToken(1, 2), "1.2", None, token(0), token(2**63), token("2"), token(1, "")])
 def test_only_a_valid_scope_token_is_taken(file, shown):
     with with_sqlite3(file) as (connection, _), pytest.raises((TypeError, ValueError), match=r"(?i)token"):
@@ -138,6 +141,7 @@ def test_a_process_that_leads_nothing_has_no_token(monkeypatch):
         environment_token()
 
 
+@pytest.mark.requirement(52)
 @pytest.mark.parametrize("kind", ["lite", pytest.param("pg", marks=endure)])
 def test_a_scope_neither_moves_nor_passes_the_fence_of_a_resource(kind, request):
     db = request.getfixturevalue(kind)
@@ -167,6 +171,7 @@ def until_waiting(postgres, count):
     eventually(lambda: len(postgres.query(blocked)) == count, within_s=30, what="blocked transactions")
 
 
+@pytest.mark.requirement(51)
 @endure
 def test_postgres_runs_one_holders_transactions_together_and_its_successor_next(url, postgres):
     commit(url, token(1))
@@ -281,6 +286,7 @@ def test_redis_refuses_a_token_that_is_overtaken_just_before_watch(redis, monkey
             guard(old, token(1))
 
 
+@pytest.mark.requirement(51)
 @endure
 async def test_redis_discards_a_transaction_that_a_successor_overtakes(redis):
     async with AsyncRedis.from_url(redis.url) as client, client.pipeline() as old, client.pipeline() as new:

@@ -178,6 +178,7 @@ async def test_without_a_token_nothing_is_changed_and_everything_can_be_read(pro
     assert [path for path, _ in proxy.api.rows("requests")] == ["/operations/a"]
 
 
+@pytest.mark.requirement(55)
 async def test_what_a_higher_token_asks_comes_after_everything_of_lower_ones(proxy: Proxy) -> None:
     """At the API too: what a former leader has on its way is over before the new leader's claim is answered."""
     proxy.start()
@@ -203,6 +204,7 @@ async def test_what_a_higher_token_asks_comes_after_everything_of_lower_ones(pro
     assert proxy.api.rows("effects") == ["old", "new"]
 
 
+@pytest.mark.requirement(6)
 @pytest.mark.endure
 async def test_each_scope_has_its_own_fence_also_in_a_file_from_before_scopes(proxy: Proxy) -> None:
     async def post(name, index, scope="é/1", cluster="shop", changed=None, **order):
@@ -378,6 +380,7 @@ async def test_a_proxy_that_is_stopped_lets_what_is_under_way_be_answered(proxy:
 # -- modes --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.requirement(103, 113)
 async def test_observing_lets_everything_pass_and_counts_and_never_comes_back(proxy: Proxy) -> None:
     proxy.start(mode='"observe"')
     assert (await proxy.claim(2)).json()["mode"] == "observe"
@@ -486,6 +489,7 @@ async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_i
             await resource.close()
 
 
+@pytest.mark.requirement(103)
 async def test_a_resource_tells_the_mode_of_its_proxy_and_where_it_is_changed(
     proxy: Proxy, resources: list[HttpResource]
 ) -> None:

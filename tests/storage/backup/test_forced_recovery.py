@@ -58,6 +58,7 @@ def check_recovered(disk: SimDisk, what: str = "") -> None:
     directory.close()
 
 
+@pytest.mark.requirement(133)
 def test_the_node_goes_on_alone_in_a_new_incarnation() -> None:
     disk = used()
     instance = preview_recovery(ROOT, disk).identity.instance_id
@@ -97,7 +98,8 @@ def test_the_others_may_stay_as_learners() -> None:
     assert made == Configuration(("n1",), learners=("n2",), retired=("n0",), addresses=(("n1", "h:1"), ("n2", "h:2")))
 
 
-def test_s27_the_configuration_in_force_is_found_in_log_and_snapshot() -> None:
+@pytest.mark.scenario("S27")
+def test_the_configuration_in_force_is_found_in_log_and_snapshot() -> None:
     disk = SimDisk()
     of_snapshot, in_log = Configuration(("n1", "n4")), Configuration(("n1", "n5"))
     with opened(disk) as log:
@@ -113,7 +115,8 @@ def test_s27_the_configuration_in_force_is_found_in_log_and_snapshot() -> None:
     assert preview_recovery(ROOT, disk).configuration.voters == ("n1",)
 
 
-def test_s15_a_snapshot_that_the_log_was_not_told_of_is_gone_on_from() -> None:
+@pytest.mark.scenario("S15")
+def test_a_snapshot_that_the_log_was_not_told_of_is_gone_on_from() -> None:
     disk = used()
     directory = open_directory(disk)
     FileSnapshotStore.open(directory).write(label(20, 5), [b"state"])
@@ -125,7 +128,8 @@ def test_s15_a_snapshot_that_the_log_was_not_told_of_is_gone_on_from() -> None:
     assert [(entry.index, entry.term) for entry in recovered.entries] == [(21, 6)]
 
 
-def test_s14_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it() -> None:
+@pytest.mark.scenario("S14")
+def test_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it() -> None:
     """The incarnation is raised once, however often it is run; the directory is the old one, the new one, or none."""
     disk = used()
 
@@ -158,7 +162,8 @@ def test_s14_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it
     assert seen == {"old", "unfinished", "new"}
 
 
-def test_s14_the_completion_may_itself_be_cut_anywhere() -> None:
+@pytest.mark.scenario("S14")
+def test_the_completion_may_itself_be_cut_anywhere() -> None:
     disk = used()
     halves: list[SimDisk] = []
 
@@ -184,8 +189,9 @@ def test_s14_the_completion_may_itself_be_cut_anywhere() -> None:
             check_recovered(left, what)
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync", "sync_data", "rename", "sync_directory", "unlink", "create"])
-def test_s12_a_forced_recovery_that_failed_is_completed_by_another(operation: str) -> None:
+def test_a_forced_recovery_that_failed_is_completed_by_another(operation: str) -> None:
     nth = 1
     while True:
         disk = used()

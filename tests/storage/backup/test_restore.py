@@ -66,7 +66,8 @@ def test_a_file_that_came_while_another_was_written_is_not_replaced() -> None:
         draft.publish()
 
 
-def test_s14_saving_may_be_cut_anywhere_and_leaves_nothing_or_all_of_it() -> None:
+@pytest.mark.scenario("S14")
+def test_saving_may_be_cut_anywhere_and_leaves_nothing_or_all_of_it() -> None:
     disk = with_folder(SimDisk())
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -107,7 +108,8 @@ def test_every_truncation_of_a_saved_snapshot_is_refused() -> None:
             read_all(disk)
 
 
-def test_s55_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
+@pytest.mark.scenario("S55")
+def test_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
     disk = saved()
     whole = disk.read(FILE)
     disk.poke(FILE, whole[:8] + b"\0\3 laid out otherwise")
@@ -115,7 +117,8 @@ def test_s55_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
         read_backup(disk, FILE)
 
 
-def test_s11_a_snapshot_that_does_not_fit_leaves_nothing() -> None:
+@pytest.mark.scenario("S11")
+def test_a_snapshot_that_does_not_fit_leaves_nothing() -> None:
     disk = with_folder(SimDisk())
     draft = BackupDraft(disk, FILE, backup_label())
     disk.fail("write", 1, errno.ENOSPC)
@@ -135,6 +138,7 @@ def names_in_root(disk: SimDisk) -> list[str]:
 # -- restoring --------------------------------------------------------------------------------------
 
 
+@pytest.mark.requirement(133)
 def test_a_restored_directory_is_one_of_a_new_incarnation_with_no_vote() -> None:
     disk = saved()
     made = restore(disk)
@@ -189,8 +193,9 @@ def test_which_members_a_restored_cluster_has() -> None:
         restore(saved(), node_id="n9")
 
 
+@pytest.mark.scenario("S57")
 @pytest.mark.parametrize("there", ["used", "formatted", "foreign"])
-def test_s57_a_restore_over_something_is_refused_and_touches_nothing(there: str) -> None:
+def test_a_restore_over_something_is_refused_and_touches_nothing(there: str) -> None:
     disk = saved()
     if there == "foreign":
         disk.make_directory(ROOT.parent)
@@ -208,7 +213,8 @@ def test_s57_a_restore_over_something_is_refused_and_touches_nothing(there: str)
     assert sorted(disk.list_directory(ROOT)) == before
 
 
-def test_s14_s56_a_restore_may_be_cut_anywhere_and_is_completed_by_another() -> None:
+@pytest.mark.scenario("S14", "S56")
+def test_a_restore_may_be_cut_anywhere_and_is_completed_by_another() -> None:
     """No node starts on half of it; what a node starts on is all of it."""
     disk = saved()
 
@@ -237,8 +243,9 @@ def test_s14_s56_a_restore_may_be_cut_anywhere_and_is_completed_by_another() -> 
     assert seen == {"done", "unfinished"}
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync", "rename", "sync_directory", "make_directory", "create"])
-def test_s12_a_restore_that_failed_is_completed_by_another(operation: str) -> None:
+def test_a_restore_that_failed_is_completed_by_another(operation: str) -> None:
     nth = 1
     while True:
         disk = saved()
@@ -288,7 +295,8 @@ def test_a_restore_that_was_given_up_leaves_nothing_to_another_from_an_older_fil
     assert newest.last_index == 5
 
 
-def test_s14_two_that_save_under_one_name_do_not_name_what_is_half_written() -> None:
+@pytest.mark.scenario("S14")
+def test_two_that_save_under_one_name_do_not_name_what_is_half_written() -> None:
     disk = saved(b"of last week")
     first = BackupDraft(disk, FILE, backup_label(label(7, 3)), overwrite=True)
     first.append(CONTENTS)

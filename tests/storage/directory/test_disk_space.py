@@ -96,7 +96,8 @@ def test_nobody_waits_for_a_write_until_the_room_was_looked_at(monkeypatch: pyte
     assert seen[:2] == ["durable", "looked"]
 
 
-def test_s11_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
+@pytest.mark.scenario("S11")
+def test_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1), hard_state=HardState(1, "n1")))
@@ -122,7 +123,8 @@ def test_s11_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
         again.close()
 
 
-def test_s11_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -> None:
+@pytest.mark.scenario("S11")
+def test_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -> None:
     """Half of it is written, cut away, the reserve deleted, and all of it written: every boundary."""
     disk = SimDisk()
     log = open_with_reserve(disk)
@@ -145,7 +147,8 @@ def test_s11_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -
     log.close()
 
 
-def test_s11_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -> None:
+@pytest.mark.scenario("S11")
+def test_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=16 * 512)
     for index in range(1, 41):
@@ -164,8 +167,9 @@ def test_s11_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -
     log.close()
 
 
+@pytest.mark.scenario("S11")
 @pytest.mark.parametrize("segment_bytes", [1 << 20, 16 * 512])
-def test_s11_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: int) -> None:
+def test_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: int) -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=segment_bytes)
     for index in range(1, 12):
@@ -180,7 +184,8 @@ def test_s11_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: i
     again.close()
 
 
-def test_s11_a_start_without_a_free_byte_or_a_reserve_says_so_and_harms_nothing() -> None:
+@pytest.mark.scenario("S11")
+def test_a_start_without_a_free_byte_or_a_reserve_says_so_and_harms_nothing() -> None:
     disk = SimDisk()
     with opened(disk, stepped=True) as log:
         log.wait(log.write(entries(1, 3)))
@@ -197,7 +202,8 @@ def test_s11_a_start_without_a_free_byte_or_a_reserve_says_so_and_harms_nothing(
     log.close()
 
 
-def test_s11_s21_an_instance_is_remembered_on_a_full_disk() -> None:
+@pytest.mark.scenario("S11", "S21")
+def test_an_instance_is_remembered_on_a_full_disk() -> None:
     disk = SimDisk()
     directory = open_directory(disk, reserve_bytes=RESERVE_BYTES)
     fill(disk)
@@ -207,7 +213,8 @@ def test_s11_s21_an_instance_is_remembered_on_a_full_disk() -> None:
     directory.close()
 
 
-def test_s12_a_sync_that_finds_no_room_is_final_whatever_could_be_given_up() -> None:
+@pytest.mark.scenario("S12")
+def test_a_sync_that_finds_no_room_is_final_whatever_could_be_given_up() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1)))
@@ -219,7 +226,8 @@ def test_s12_a_sync_that_finds_no_room_is_final_whatever_could_be_given_up() -> 
     log.close()
 
 
-def test_s11_a_spare_segment_is_given_up_before_the_reserve() -> None:
+@pytest.mark.scenario("S11")
+def test_a_spare_segment_is_given_up_before_the_reserve() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=16 * 512)
     index = 0
@@ -327,7 +335,8 @@ def fill_up(ballast: Path) -> None:
             file.write(bytes(512))
 
 
-def test_s11_a_file_system_that_is_really_full(small_file_system: Path) -> None:
+@pytest.mark.scenario("S11")
+def test_a_file_system_that_is_really_full(small_file_system: Path) -> None:
     """Warned, reserve given up, ended; started on no free byte; healed by space alone."""
     log = open_real(small_file_system)
     with structlog.testing.capture_logs() as lines:

@@ -67,7 +67,8 @@ def test_two_directories_are_two_instances(tmp_path: Path) -> None:
     assert len(instances) == 2
 
 
-def test_s57_another_nodes_directory_is_refused_naming_both() -> None:
+@pytest.mark.scenario("S57")
+def test_another_nodes_directory_is_refused_naming_both() -> None:
     disk = used_directory()
     before = {name: disk.read(ROOT / name) for name in STATE_FILES}
     with pytest.raises(DirectoryMismatch, match="belongs to node n1 and was opened as node n2"):
@@ -78,14 +79,16 @@ def test_s57_another_nodes_directory_is_refused_naming_both() -> None:
     open_directory(disk).close()
 
 
-def test_s57_the_voters_of_formatting_stay() -> None:
+@pytest.mark.scenario("S57")
+def test_the_voters_of_formatting_stay() -> None:
     disk = used_directory()
     directory = DataDirectory.open(ROOT, cluster_id="c1", node_id="n1", voters=("n1", "n9"), disk=disk)
     assert directory.voters == ("n1", "n2", "n3")
     directory.close()
 
 
-def test_s56_a_directory_with_foreign_files_is_refused_and_left_alone() -> None:
+@pytest.mark.scenario("S56")
+def test_a_directory_with_foreign_files_is_refused_and_left_alone() -> None:
     disk = SimDisk()
     disk.make_directory(ROOT.parent)
     disk.make_directory(ROOT)
@@ -103,8 +106,9 @@ def test_a_fresh_file_system_counts_as_empty() -> None:
     open_directory(disk).close()
 
 
+@pytest.mark.scenario("S04")
 @pytest.mark.parametrize("name", STATE_FILES)
-def test_s04_a_missing_state_file_over_data_is_refused(name: str) -> None:
+def test_a_missing_state_file_over_data_is_refused(name: str) -> None:
     disk = used_directory()
     disk.unlink(ROOT / name)
     with pytest.raises(StorageCorrupt, match="missing"):
@@ -112,7 +116,8 @@ def test_s04_a_missing_state_file_over_data_is_refused(name: str) -> None:
     assert disk.read(ROOT / FIRST)
 
 
-def test_s04_a_missing_log_is_refused() -> None:
+@pytest.mark.scenario("S04")
+def test_a_missing_log_is_refused() -> None:
     disk = used_directory()
     del disk.node(ROOT).seen["log"]
     with pytest.raises(StorageCorrupt, match="missing"):
@@ -177,8 +182,9 @@ def test_other_state_of_another_shape_is_refused(name: str, body: dict[str, obje
         open_directory(disk)
 
 
+@pytest.mark.scenario("S55")
 @pytest.mark.parametrize("name", [*STATE_FILES, FIRST])
-def test_s55_a_newer_format_is_refused_before_anything_is_touched(name: str) -> None:
+def test_a_newer_format_is_refused_before_anything_is_touched(name: str) -> None:
     disk = used_directory()
     data = disk.read(ROOT / name)
     known = 2 if name == "identity" else int.from_bytes(data[8:10], "big")
@@ -189,7 +195,8 @@ def test_s55_a_newer_format_is_refused_before_anything_is_touched(name: str) -> 
     assert disk.read(ROOT / FIRST) == before
 
 
-def test_s21_a_peer_with_another_instance_is_refused() -> None:
+@pytest.mark.scenario("S21")
+def test_a_peer_with_another_instance_is_refused() -> None:
     disk = used_directory()
     directory = open_directory(disk)
     directory.remember_instance("n2", "aa")
@@ -201,7 +208,8 @@ def test_s21_a_peer_with_another_instance_is_refused() -> None:
     directory.close()
 
 
-def test_s21_an_instance_that_could_not_be_saved_is_not_remembered() -> None:
+@pytest.mark.scenario("S21")
+def test_an_instance_that_could_not_be_saved_is_not_remembered() -> None:
     disk = used_directory()
     directory = open_directory(disk)
     disk.fail("write", 1, errno.ENOSPC)

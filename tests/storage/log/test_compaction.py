@@ -50,7 +50,8 @@ def trimmed() -> SimDisk:
 # -- what is deleted ----------------------------------------------------------------------------------
 
 
-def test_s14_the_order_is_write_sync_manifest_unlink_or_recycle() -> None:
+@pytest.mark.scenario("S14")
+def test_the_order_is_write_sync_manifest_unlink_or_recycle() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
@@ -170,7 +171,8 @@ def test_what_a_crash_left_of_deleted_segments_is_deleted_at_the_next_open() -> 
     assert segment_files(again)[0] == segment_name(first)
 
 
-def test_s11_what_is_given_up_makes_room_before_a_new_segment_needs_some(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scenario("S11")
+def test_what_is_given_up_makes_room_before_a_new_segment_needs_some(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
     disk = SimDisk()
     log = open_stepped(disk)
@@ -183,9 +185,10 @@ def test_s11_what_is_given_up_makes_room_before_a_new_segment_needs_some(monkeyp
     log.close()
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename", "sync_directory", "unlink"])
-def test_s12_a_failure_at_any_step_of_a_trim_is_final(operation: str, code: int) -> None:
+def test_a_failure_at_any_step_of_a_trim_is_final(operation: str, code: int) -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
@@ -213,8 +216,9 @@ def test_a_trimmed_log_reads_the_same_for_a_reader_and_in_the_next_life() -> Non
     assert (found.commit_index, found.previous_term) == (20, 1)
 
 
+@pytest.mark.scenario("S10")
 @pytest.mark.endure
-def test_s10_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> None:
+def test_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> None:
     """Vote, term, index: nothing else says them any more."""
     disk = trimmed()
     path = LOG / segment_files(disk)[0]
@@ -240,8 +244,9 @@ def test_a_reader_beside_a_log_that_is_trimmed_is_not_misled() -> None:
     assert found.previous_index > 0
 
 
+@pytest.mark.scenario("S10")
 @pytest.mark.parametrize("which", [0, 1, -1])
-def test_s10_a_segment_that_is_missing_from_a_trimmed_log_is_refused(which: int) -> None:
+def test_a_segment_that_is_missing_from_a_trimmed_log_is_refused(which: int) -> None:
     disk = trimmed()
     name = segment_files(disk)[which]
     disk.unlink(LOG / name)
@@ -249,7 +254,8 @@ def test_s10_a_segment_that_is_missing_from_a_trimmed_log_is_refused(which: int)
         recover(disk)
 
 
-def test_s10_a_header_that_tells_of_another_log_than_the_one_before_it_is_refused() -> None:
+@pytest.mark.scenario("S10")
+def test_a_header_that_tells_of_another_log_than_the_one_before_it_is_refused() -> None:
     """A segment whose content was replaced as a whole, checksums and length included."""
     disk = SimDisk()
     with opened(disk, segment_bytes=SEGMENT_BYTES) as log:
@@ -271,7 +277,8 @@ def test_s10_a_header_that_tells_of_another_log_than_the_one_before_it_is_refuse
             read_log(ROOT, disk)
 
 
-def test_s10_a_trimmed_log_that_does_not_know_why_is_refused() -> None:
+@pytest.mark.scenario("S10")
+def test_a_trimmed_log_that_does_not_know_why_is_refused() -> None:
     """The record that gave the entries up was durable before they went. Without it something is missing."""
     disk = SimDisk()
     log = open_stepped(disk)
@@ -324,7 +331,8 @@ def assert_as_version_1_left_it(disk: SimDisk) -> None:
     assert read_log(ROOT, disk) == (HardState(2, ""), HELD, 8, 0, 0, 0, None)
 
 
-def test_s55_a_log_of_version_1_is_read_and_goes_on() -> None:
+@pytest.mark.scenario("S55")
+def test_a_log_of_version_1_is_read_and_goes_on() -> None:
     disk = format_1()
     assert_as_version_1_left_it(disk)
     written = {name: disk.read(LOG / name) for name in segment_files(disk)}
@@ -345,7 +353,8 @@ def test_s55_a_log_of_version_1_is_read_and_goes_on() -> None:
     assert found == (HardState(2, ""), entries(10, 12, term=2, size=300), 12, 0, 9, 2, None)
 
 
-def test_s55_a_segment_of_version_1_is_no_place_to_begin() -> None:
+@pytest.mark.scenario("S55")
+def test_a_segment_of_version_1_is_no_place_to_begin() -> None:
     """Its header does not say what was before it."""
     disk = format_1()
     log = open_stepped(disk)
@@ -355,7 +364,8 @@ def test_s55_a_segment_of_version_1_is_no_place_to_begin() -> None:
     assert len(recover(disk).entries) == 9
 
 
-def test_s14_the_step_from_version_1_may_be_cut_anywhere() -> None:
+@pytest.mark.scenario("S14")
+def test_the_step_from_version_1_may_be_cut_anywhere() -> None:
     disk = format_1()
     aftermaths = crash_at_every_step(disk, lambda acknowledge: _go_on(disk))
     assert len(aftermaths) >= 10

@@ -31,6 +31,7 @@ def test_on_a_real_folder(check: Check, tmp_path: Path, stepped: bool) -> None:
     check(RealWorld(tmp_path, stepped=stepped))
 
 
+@pytest.mark.scenario("S13", "S42")
 @each_check
 @both_drives
 def test_on_the_faulty_disk(check: Check, stepped: bool) -> None:

@@ -200,16 +200,16 @@ def damage_all(files: Files, stride: int) -> Counter[str]:
     return seen
 
 
-def test_s10_every_so_many_bits_and_lengths_are_refused_or_repaired(files: Files) -> None:
+@pytest.mark.scenario("S10")
+def test_every_so_many_bits_and_lengths_are_refused_or_repaired(files: Files) -> None:
     seen = damage_all(files, STRIDE)
     assert set(seen) >= {REFUSED, SAME}
     assert seen.total() > 500
 
 
+@pytest.mark.scenario("S10")
 @pytest.mark.endure
-def test_s10_every_bit_and_every_length_is_refused_or_repaired(
-    files: Files, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_every_bit_and_every_length_is_refused_or_repaired(files: Files, capsys: pytest.CaptureFixture[str]) -> None:
     """All of a killed directory; of a closed one, which differs by its seal alone, every seventh bit."""
     stride = 7 if files.closed else 1
     seen = damage_all(files, stride)
@@ -219,6 +219,7 @@ def test_s10_every_bit_and_every_length_is_refused_or_repaired(
     assert seen.total() == sum(size + (8 * size + stride - 1) // stride for size in sizes)
 
 
+@pytest.mark.scenario("S09")
 def test_a_killed_log_is_repaired_in_its_last_record_and_nowhere_else() -> None:
     """The promise is no empty one: there are bits in each of its parts."""
     with small_preallocation(), logging_to(lambda level, event: None):

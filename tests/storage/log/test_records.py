@@ -35,7 +35,8 @@ def test_a_record_comes_back_and_fills_whole_sectors(size: int) -> None:
     assert record == (0, RecordType.WRITES, b"x" * size, len(data))
 
 
-def test_s09_zeros_are_never_a_record() -> None:
+@pytest.mark.scenario("S09")
+def test_zeros_are_never_a_record() -> None:
     """Under any salt: there is no magic in zeros."""
     assert record_at(bytes(4096), SEED, 0) is None
     assert header_after(bytes(4096), SEED, 0) is None
@@ -45,7 +46,8 @@ def test_s09_zeros_are_never_a_record() -> None:
     assert is_zero_from(b"", 0)
 
 
-def test_s10_a_record_counts_only_in_its_own_place_and_file() -> None:
+@pytest.mark.scenario("S10")
+def test_a_record_counts_only_in_its_own_place_and_file() -> None:
     data = encoded(512, b"payload")
     assert record_at(bytes(512) + data, SEED, 512) is not None
     assert record_at(data, SEED, 0) is None
@@ -53,7 +55,8 @@ def test_s10_a_record_counts_only_in_its_own_place_and_file() -> None:
     assert record_at(bytes(512) + data, salt_seed(b"other"), 512) is None
 
 
-def test_s10_every_bit_of_a_record_is_covered() -> None:
+@pytest.mark.scenario("S10")
+def test_every_bit_of_a_record_is_covered() -> None:
     data = encoded(0, b"payload")
     for bit in range(len(data) * 8):
         flipped = bytearray(data)
@@ -61,7 +64,8 @@ def test_s10_every_bit_of_a_record_is_covered() -> None:
         assert record_at(bytes(flipped), SEED, 0) is None, bit
 
 
-def test_s10_the_search_finds_a_header_and_nothing_that_imitates_one() -> None:
+@pytest.mark.scenario("S10")
+def test_the_search_finds_a_header_and_nothing_that_imitates_one() -> None:
     """Payloads full of magic, of headers for other offsets, and of noise."""
     noise = Random(1).randbytes(4096)
     imitations = (

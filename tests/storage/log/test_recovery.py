@@ -139,6 +139,7 @@ def test_a_seal_that_does_not_describe_the_log_is_refused() -> None:
             made.apply(PATH, Record(1, RecordType.SEAL, msgpack.packb(seal), 2))
 
 
+@pytest.mark.scenario("S03")
 @pytest.mark.parametrize(
     ("hard_state", "start"),
     [
@@ -148,15 +149,14 @@ def test_a_seal_that_does_not_describe_the_log_is_refused() -> None:
         (None, HardState(6, "")),
     ],
 )
-def test_s03_the_first_term_is_never_below_the_last_entrys(
-    hard_state: tuple[int, str] | None, start: HardState
-) -> None:
+def test_the_first_term_is_never_below_the_last_entrys(hard_state: tuple[int, str] | None, start: HardState) -> None:
     """With the vote of the last entry's term unknown, only the term after it is certainly free of one."""
     found = replay([write(entries(1, 3, term=5), hard_state=hard_state)])
     assert found.start_state() == start
 
 
-def test_s03_a_raised_term_is_durable_and_stays() -> None:
+@pytest.mark.scenario("S03")
+def test_a_raised_term_is_durable_and_stays() -> None:
     disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 3, term=5))

@@ -212,8 +212,9 @@ def test_a_failure_while_preparing(operation: str, code: int, monkeypatch: pytes
     assert len(recover(left).entries) >= log.acknowledged[-1]
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["rename", "write", "sync_data", "sync_directory", "sync"])
-def test_s12_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> None:
+def test_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
@@ -231,7 +232,8 @@ def test_s12_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> No
     log.close()
 
 
-def test_s14_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
+@pytest.mark.scenario("S14")
+def test_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
     """Give up, rename, new header, new name, manifest, use: every boundary, and what is written after it."""
     disk = SimDisk()
     recycled = 0

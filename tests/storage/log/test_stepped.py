@@ -64,9 +64,10 @@ def test_a_seal_is_written_when_asked_for_and_only_where_it_says_something() -> 
     assert recover(disk).entries == entries(1, 2)
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize(("code", "kind"), [(errno.EIO, StorageError), (errno.ENOSPC, StorageFull)])
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-def test_s12_the_first_failure_of_a_step_is_final(operation: str, code: int, kind: type[StorageError]) -> None:
+def test_the_first_failure_of_a_step_is_final(operation: str, code: int, kind: type[StorageError]) -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))
@@ -85,7 +86,8 @@ def test_s12_the_first_failure_of_a_step_is_final(operation: str, code: int, kin
     assert len(log.failures) == 1
 
 
-def test_s12_a_seal_that_fails_is_final_too() -> None:
+@pytest.mark.scenario("S12")
+def test_a_seal_that_fails_is_final_too() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))
@@ -98,7 +100,8 @@ def test_s12_a_seal_that_fails_is_final_too() -> None:
     assert log.acknowledged == [1]
 
 
-def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
+@pytest.mark.scenario("S41")
+def test_a_listener_that_raises_ends_the_store_loudly() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
 
@@ -112,7 +115,8 @@ def test_s41_a_listener_that_raises_ends_the_store_loudly() -> None:
     log.close()
 
 
-def test_s42_close_does_the_steps_that_were_not_made() -> None:
+@pytest.mark.scenario("S42")
+def test_close_does_the_steps_that_were_not_made() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 6):

@@ -70,8 +70,9 @@ def assert_repaired(disk: SimDisk, kept: int, size: int) -> None:
     assert again.torn_bytes == 0
 
 
+@pytest.mark.scenario("S09")
 @STRIDES
-def test_s09_every_cut_offset_of_the_last_record(running: tuple[SimDisk, bytes, list[int]], stride: int) -> None:
+def test_every_cut_offset_of_the_last_record(running: tuple[SimDisk, bytes, list[int]], stride: int) -> None:
     disk, data, starts = running
     start, end = starts[-2], starts[-1]
     for cut in range(start, end, stride):
@@ -80,7 +81,8 @@ def test_s09_every_cut_offset_of_the_last_record(running: tuple[SimDisk, bytes, 
         assert_repaired(torn, SYNCED, end)
 
 
-def test_s09_every_sector_of_the_last_record_zeroed(running: tuple[SimDisk, bytes, list[int]]) -> None:
+@pytest.mark.scenario("S09")
+def test_every_sector_of_the_last_record_zeroed(running: tuple[SimDisk, bytes, list[int]]) -> None:
     disk, data, starts = running
     start, end = starts[-2], starts[-1]
     assert start % 512 == 0
@@ -90,7 +92,8 @@ def test_s09_every_sector_of_the_last_record_zeroed(running: tuple[SimDisk, byte
         assert_repaired(torn, SYNCED, end)
 
 
-def test_s09_a_zero_tail_of_four_mebibytes(running: tuple[SimDisk, bytes, list[int]]) -> None:
+@pytest.mark.scenario("S09")
+def test_a_zero_tail_of_four_mebibytes(running: tuple[SimDisk, bytes, list[int]]) -> None:
     disk, data, starts = running
     assert_repaired(damaged(disk, data + bytes(4 << 20)), SYNCED + 1, starts[-1] + 4096)
     assert_repaired(damaged(disk, data[: starts[-2]] + bytes(4 << 20)), SYNCED, starts[-1])
@@ -99,7 +102,8 @@ def test_s09_a_zero_tail_of_four_mebibytes(running: tuple[SimDisk, bytes, list[i
     assert_repaired(torn, SYNCED, starts[-1])
 
 
-def test_s09_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
+@pytest.mark.scenario("S09")
+def test_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
     """Out of order and with gaps, also where space had been written in advance."""
     disk = SimDisk()
     images: list[SimDisk] = []
@@ -119,8 +123,9 @@ def test_s09_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
             assert again.recovered.entries in (entries(1, 2), [*entries(1, 2), *entries(3, 3, size=6000)])
 
 
+@pytest.mark.scenario("S10")
 @STRIDES
-def test_s10_every_bit_flip_is_repaired_as_promised_or_refused(
+def test_every_bit_flip_is_repaired_as_promised_or_refused(
     running: tuple[SimDisk, bytes, list[int]], stride: int
 ) -> None:
     """In the last record: as a torn write, the documented limit. Anywhere before: refused, naming the place."""
@@ -161,7 +166,8 @@ def test_every_truncation_of_a_log_is_a_prefix(running: tuple[SimDisk, bytes, li
             assert read_log(ROOT, image).entries == whole[:complete]
 
 
-def test_s10_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
+@pytest.mark.scenario("S10")
+def test_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
     """The seal is a record behind the last entry: the limit of the last record does not reach it."""
     disk = SimDisk()
     with opened(disk) as log:
@@ -175,7 +181,8 @@ def test_s10_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None
             read_log(ROOT, damaged(disk, bytes(flipped)))
 
 
-def test_s10_a_quiet_log_is_sealed_while_it_is_open() -> None:
+@pytest.mark.scenario("S10")
+def test_a_quiet_log_is_sealed_while_it_is_open() -> None:
     """An idle node that is killed: what it wrote last is told from a torn write all the same."""
     disk = SimDisk()
     sealed = threading.Event()
@@ -207,7 +214,8 @@ def _is_sealed(disk: SimDisk) -> bool:
     return load_log(left, ROOT / "log", instance).sealed
 
 
-def test_s10_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
+@pytest.mark.scenario("S10")
+def test_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
     """The limit of the last record is narrowed by what later records know."""
     disk = SimDisk()
     with opened(disk) as log:
@@ -226,7 +234,8 @@ def test_s10_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
         read_log(ROOT, image)
 
 
-def test_s10_a_damaged_length_does_not_hide_the_records_behind_it(
+@pytest.mark.scenario("S10")
+def test_a_damaged_length_does_not_hide_the_records_behind_it(
     running: tuple[SimDisk, bytes, list[int]],
 ) -> None:
     disk, data, starts = running
@@ -237,7 +246,8 @@ def test_s10_a_damaged_length_does_not_hide_the_records_behind_it(
             read_log(ROOT, image)
 
 
-def test_s10_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, bytes, list[int]]) -> None:
+@pytest.mark.scenario("S10")
+def test_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, bytes, list[int]]) -> None:
     """Two damaged records at the end: the second was begun only after the first had been synced."""
     disk, data, starts = running
     broken = bytearray(data)
@@ -247,7 +257,8 @@ def test_s10_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, byte
         read_log(ROOT, damaged(disk, bytes(broken)))
 
 
-def test_s10_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[int]]) -> None:
+@pytest.mark.scenario("S10")
+def test_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[int]]) -> None:
     """An entry that carries the bytes of a whole log, this one's own included, is torn like any other."""
     disk, data, _starts = running
     again = damaged(disk, data)
@@ -261,7 +272,8 @@ def test_s10_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, l
     assert len(recover(image).entries) == SYNCED + 1
 
 
-def test_s10_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
+@pytest.mark.scenario("S10")
+def test_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
     """Not a torn tail: the segment behind it was begun after everything here had been synced."""
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
@@ -280,7 +292,8 @@ def test_s10_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
             read_log(ROOT, image)
 
 
-def test_s10_a_segment_that_lost_whole_records_is_refused() -> None:
+@pytest.mark.scenario("S10")
+def test_a_segment_that_lost_whole_records_is_refused() -> None:
     """Cut exactly between two records, there is no damaged byte to see."""
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
@@ -295,8 +308,9 @@ def test_s10_a_segment_that_lost_whole_records_is_refused() -> None:
         read_log(ROOT, disk)
 
 
+@pytest.mark.scenario("S10")
 @pytest.mark.parametrize("which", ["first", "middle", "last"])
-def test_s10_a_missing_segment_is_refused(which: str) -> None:
+def test_a_missing_segment_is_refused(which: str) -> None:
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 12):
@@ -322,7 +336,9 @@ def test_a_segment_of_another_directory_is_refused() -> None:
         read_log(ROOT, disk)
 
 
-def test_s55_a_record_of_a_newer_version_is_refused_and_left_alone(
+@pytest.mark.scenario("S55")
+@pytest.mark.requirement(107)
+def test_a_record_of_a_newer_version_is_refused_and_left_alone(
     running: tuple[SimDisk, bytes, list[int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk, data, _starts = running

@@ -15,8 +15,9 @@ from fencepost.storage.log import store as log_store
 from ..world import ROOT, entries, opened, recover
 
 
+@pytest.mark.scenario("S13")
 @pytest.mark.parametrize("most", [1, 2, 3, 7, 99, 1000])
-def test_s13_a_short_write_is_gone_on_with_wherever_it_ended(most: int) -> None:
+def test_a_short_write_is_gone_on_with_wherever_it_ended(most: int) -> None:
     disk = SimDisk()
     disk.make_directory(ROOT.parent)
     file = disk.open(ROOT, create=True)
@@ -26,7 +27,8 @@ def test_s13_a_short_write_is_gone_on_with_wherever_it_ended(most: int) -> None:
     assert disk.read(ROOT) == bytes(5) + b"abcdefgh" + b"i" * 90
 
 
-def test_s13_what_is_left_of_a_short_write_is_not_copied() -> None:
+@pytest.mark.scenario("S13")
+def test_what_is_left_of_a_short_write_is_not_copied() -> None:
     large = b"x" * 100_000
     seen: list[list[Buffer]] = []
 

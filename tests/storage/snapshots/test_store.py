@@ -62,9 +62,10 @@ def receive(store: FileSnapshotStore, snapshot: Snapshot) -> None:
     assert store.finish(snapshot)
 
 
+@pytest.mark.scenario("S12")
 @pytest.mark.parametrize("how", WRITES)
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename", "sync_directory"])
-def test_s12_a_failure_is_final_and_names_the_file(operation: str, how: str) -> None:
+def test_a_failure_is_final_and_names_the_file(operation: str, how: str) -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     disk.fail(operation, 1)
@@ -88,7 +89,8 @@ def test_s12_a_failure_is_final_and_names_the_file(operation: str, how: str) -> 
         assert newest_of(left) in (label_of(CONTENTS, 10), label_of(CONTENTS, 20))
 
 
-def test_s12_a_failed_deletion_is_final_too() -> None:
+@pytest.mark.scenario("S12")
+def test_a_failed_deletion_is_final_too() -> None:
     disk = with_snapshots(10, 20)
     store = open_store(disk)
     disk.fail("unlink", 1)
@@ -97,9 +99,10 @@ def test_s12_a_failed_deletion_is_final_too() -> None:
     assert newest_of(disk.after_power_loss()) == label_of(CONTENTS, 30)
 
 
+@pytest.mark.scenario("S11")
 @pytest.mark.parametrize("how", WRITES)
 @pytest.mark.parametrize("room", [0, 1, 511, 512, 900, len(CONTENTS) - 1])
-def test_s11_a_full_disk_leaves_nothing_and_space_alone_mends_it(room: int, how: str) -> None:
+def test_a_full_disk_leaves_nothing_and_space_alone_mends_it(room: int, how: str) -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     used = disk.used_bytes
@@ -114,7 +117,8 @@ def test_s11_a_full_disk_leaves_nothing_and_space_alone_mends_it(room: int, how:
     assert newest_of(disk.after_power_loss()) == label_of(CONTENTS, 20)
 
 
-def test_s11_what_was_received_before_the_disk_was_full_is_forgotten() -> None:
+@pytest.mark.scenario("S11")
+def test_what_was_received_before_the_disk_was_full_is_forgotten() -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     snapshot = label_of(CONTENTS, 20)
@@ -164,8 +168,9 @@ def test_a_snapshot_that_was_deleted_by_hand_is_not_kept() -> None:
 # -- crashes ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.parametrize("how", WRITES)
-def test_s14_the_newest_is_the_old_one_or_the_new_one(how: str) -> None:
+def test_the_newest_is_the_old_one_or_the_new_one(how: str) -> None:
     disk = with_snapshots(5, 10)
     store = open_store(disk)
 
@@ -199,7 +204,8 @@ def test_what_a_crash_left_half_made_is_deleted_at_the_next_open() -> None:
 # -- damage -------------------------------------------------------------------------------------------
 
 
-def test_s10_every_bit_of_the_newest_counts() -> None:
+@pytest.mark.scenario("S10")
+def test_every_bit_of_the_newest_counts() -> None:
     """Refused, naming the file; never an older one instead, behind which the log may be gone."""
     disk = with_snapshots(5, 10)
     name = snapshot_name(label(10))
@@ -213,7 +219,8 @@ def test_s10_every_bit_of_the_newest_counts() -> None:
         assert disk.read(FOLDER / name) == bytes(flipped)
 
 
-def test_s10_a_newest_that_is_too_short_or_too_long_is_refused() -> None:
+@pytest.mark.scenario("S10")
+def test_a_newest_that_is_too_short_or_too_long_is_refused() -> None:
     disk = with_snapshots(5, 10)
     name = snapshot_name(label(10))
     whole = disk.read(FOLDER / name)
@@ -277,7 +284,8 @@ def own(disk: SimDisk) -> Owner:
 # -- versions -----------------------------------------------------------------------------------------
 
 
-def test_s55_a_newer_format_is_refused_and_left_alone() -> None:
+@pytest.mark.scenario("S55")
+def test_a_newer_format_is_refused_and_left_alone() -> None:
     disk = with_snapshots(10)
     path = FOLDER / snapshot_name(label(10))
     newer = disk.read(path)[:8] + b"\0\3" + b"laid out otherwise"
@@ -287,7 +295,8 @@ def test_s55_a_newer_format_is_refused_and_left_alone() -> None:
     assert disk.read(path) == newer
 
 
-def test_s55_a_configuration_that_this_version_does_not_know_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scenario("S55")
+def test_a_configuration_that_this_version_does_not_know_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """An intact file, so it is no damage; and going on without a part of it would lose that part."""
     disk = SimDisk()
     store = open_store(disk)
@@ -299,7 +308,8 @@ def test_s55_a_configuration_that_this_version_does_not_know_is_refused(monkeypa
         open_store(disk)
 
 
-def test_s55_another_group_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scenario("S55")
+def test_another_group_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimDisk()
     store = open_store(disk)
     with monkeypatch.context() as patch:
@@ -323,7 +333,8 @@ def _open(disk: SimDisk) -> None:
     open_store(disk)
 
 
-def test_s21_snapshots_without_an_identity_are_refused() -> None:
+@pytest.mark.scenario("S21")
+def test_snapshots_without_an_identity_are_refused() -> None:
     """Whose state is it? Starting over would give it up under an old name."""
     disk = with_snapshots(10)
     disk.unlink(ROOT / "identity")
@@ -365,6 +376,7 @@ def test_names_are_compared_as_numbers() -> None:
 # -- the log behind it --------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S14")
 @pytest.mark.parametrize(
     ("newest", "begins", "complaint"),
     [
@@ -377,7 +389,7 @@ def test_names_are_compared_as_numbers() -> None:
         (label(12, 2), (0, 0), ""),
     ],
 )
-def test_s14_a_log_that_does_not_reach_back_to_the_newest_snapshot_is_refused(
+def test_a_log_that_does_not_reach_back_to_the_newest_snapshot_is_refused(
     newest: Snapshot | None, begins: tuple[int, int], complaint: str
 ) -> None:
     with opened(SimDisk()) as log:

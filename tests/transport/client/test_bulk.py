@@ -51,6 +51,7 @@ def check_delays(handler: Recorder, chunks_when_sent: list[int]) -> int:
     return behind_one
 
 
+@pytest.mark.scenario("S36")
 @pytest.mark.parametrize("polite", [True, False], ids=["the next after the answer", "as many as there are"])
 async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reader(polite: bool) -> None:
     """64 MiB to a peer that reads 64 KiB at a time, with a heartbeat to both peers before each."""
@@ -82,6 +83,7 @@ async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reade
         assert cluster.handlers["n1"].unreachable_peers == []
 
 
+@pytest.mark.scenario("S36")
 async def test_chunks_at_full_speed_delay_no_heartbeat() -> None:
     """64 MiB as fast as it goes, the next chunk on the arrival of the one before."""
     async with SocketCluster(limits=PATIENT) as cluster:
@@ -103,6 +105,7 @@ async def test_chunks_at_full_speed_delay_no_heartbeat() -> None:
         assert n1.links()["n2"].dropped == 0
 
 
+@pytest.mark.scenario("S36")
 async def test_chunks_to_a_peer_that_does_not_read_are_bounded_and_gone_with_the_link() -> None:
     limits: PeerLimits = PATIENT._replace(write_buffer_bytes=64 * 1024)
     async with SocketCluster(2, limits=limits) as cluster:

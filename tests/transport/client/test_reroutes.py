@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 
+import pytest
+
 from fencepost.transport.client.api import Client
 from fencepost.transport.client.reroutes import Reroutes
 
@@ -13,6 +15,7 @@ from ..world import DEADLINE_S, FakeNode, Ledger, command, done, follow
 S = 1_000_000_000
 
 
+@pytest.mark.requirement(105)
 def test_the_time_is_that_between_the_answers_of_two_nodes() -> None:
     found = Reroutes()
     found.answered("n1", 0, 1 * S)
@@ -26,6 +29,7 @@ def test_the_time_is_that_between_the_answers_of_two_nodes() -> None:
     assert (found.count, found.last_s, found.longest_s) == (2, 1.0, 2.0)
 
 
+@pytest.mark.requirement(84)
 async def test_a_client_that_is_sent_to_another_node_counts_one() -> None:
     ledger = Ledger()
     async with (

@@ -164,6 +164,7 @@ async def test_nodes_that_name_one_another_are_not_stormed() -> None:
         assert 3 <= len(one.frames) + len(two.frames) <= 30
 
 
+@pytest.mark.scenario("S32")
 async def test_no_leader_says_what_each_endpoint_answered() -> None:
     dead = await unused_address()
     async with FakeNode("n1", script=follow) as one, FakeNode("n2", script=follow) as two:
@@ -317,6 +318,7 @@ async def test_timeouts_of_different_lengths_are_kept_apart() -> None:
 # -- lost replies (S32) ---------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S32")
 async def test_a_lost_reply_is_asked_for_again_and_executed_once() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address) as client:
         await client.submit(command("before"))
@@ -339,6 +341,7 @@ async def test_after_a_lost_reply_a_later_no_does_not_make_it_certain() -> None:
         assert len(node.submissions) > 1
 
 
+@pytest.mark.scenario("S32")
 async def test_a_proposal_whose_reply_is_lost_is_unknown_and_not_repeated() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address) as client:
         assert (await client.propose(b"first")).status == AnswerStatus.DONE
@@ -365,6 +368,7 @@ async def test_a_proposal_of_unknown_outcome_ends_at_once() -> None:
         assert node.proposals == [b"p"]
 
 
+@pytest.mark.scenario("S32")
 async def test_when_every_reply_is_lost_the_outcome_is_unknown() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address, timeout_s=0.5) as client:
         await client.call("status", {})

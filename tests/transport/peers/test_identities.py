@@ -36,9 +36,10 @@ def meet(known: Acquaintances, node: LocalNode, *, dialled: bool = False) -> Non
         known.greeted(hello_to_peer(node, "n1"))
 
 
+@pytest.mark.scenario("S57")
 @pytest.mark.parametrize("first_dialled", [False, True])
 @pytest.mark.parametrize("second_dialled", [False, True])
-def test_s57_a_second_process_over_a_copy_is_refused_and_the_first_goes_on(
+def test_a_second_process_over_a_copy_is_refused_and_the_first_goes_on(
     first_dialled: bool, second_dialled: bool
 ) -> None:
     known = acquaintances()
@@ -59,7 +60,8 @@ def test_a_restart_is_no_copy() -> None:
         meet(known, n2(boot, process))
 
 
-def test_s21_an_older_copy_of_the_directory_is_refused() -> None:
+@pytest.mark.scenario("S21")
+def test_an_older_copy_of_the_directory_is_refused() -> None:
     """A machine that was rolled back: it has forgotten how often it was opened since."""
     known = acquaintances()
     meet(known, n2(7, "aaaa"))

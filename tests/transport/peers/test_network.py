@@ -40,6 +40,7 @@ def pings(link: PeerLink) -> int:
 # -- silence (S35) --------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S35")
 async def test_a_silent_peer_is_closed_bounded_and_disturbs_nobody() -> None:
     limits = LIMITS._replace(queue_bytes_max=256 * 1024, write_buffer_bytes=64 * 1024, missed_pings_max=20)
     async with SocketCluster(limits=limits) as cluster:
@@ -72,6 +73,7 @@ async def test_a_silent_peer_is_closed_bounded_and_disturbs_nobody() -> None:
         await until(lambda: cluster.is_connected("n1", "n3"), "n3 met again")
 
 
+@pytest.mark.scenario("S35")
 async def test_idle_links_that_go_silent_are_closed_at_both_ends() -> None:
     async with SocketCluster(2) as cluster:
         await cluster.connected()
@@ -113,6 +115,7 @@ async def test_a_long_frame_on_a_slow_link_is_no_silence() -> None:
         assert cluster.handlers["n1"].unreachable_peers == []
 
 
+@pytest.mark.scenario("S35")
 async def test_a_full_link_keeps_only_the_newest_heartbeat() -> None:
     limits = LIMITS._replace(write_buffer_bytes=1024, ping_s=30.0)
     async with SocketCluster(2, limits=limits) as cluster:
@@ -182,6 +185,7 @@ async def test_a_queue_that_overflows_is_dropped_and_the_node_is_told_while_the_
 # -- who may come in (S21, S37, S38) ----------------------------------------------------------------
 
 
+@pytest.mark.scenario("S38")
 @pytest.mark.parametrize(
     ("changes", "says"),
     [
@@ -214,9 +218,8 @@ async def test_who_does_not_belong_hears_why_and_no_message_passes(changes: dict
         await bad.close()
 
 
-async def test_a_peer_that_lost_what_it_had_acknowledged_is_cut_off_hears_why_and_fails_and_may_come_again_s21() -> (
-    None
-):
+@pytest.mark.scenario("S21")
+async def test_a_peer_that_lost_what_it_had_acknowledged_is_cut_off_hears_why_and_fails_and_may_come_again() -> None:
     lost = AcknowledgedLost("entries up to 50 are gone", next_step="replace it")
     failures: list[BaseException] = []
     one, two = await unused_address(), await unused_address()
@@ -358,6 +361,7 @@ async def test_the_client_address_of_a_peer_is_learned() -> None:
 # -- names and first dials (S39, S43) ---------------------------------------------------------------
 
 
+@pytest.mark.scenario("S39")
 async def test_names_are_resolved_at_every_dial() -> None:
     resolver = FakeResolver()
     address = await unused_address()
@@ -387,6 +391,7 @@ async def test_names_are_resolved_at_every_dial() -> None:
         await two.close()
 
 
+@pytest.mark.scenario("S39")
 async def test_a_peer_that_starts_late_is_met() -> None:
     one_address, two_address = await unused_address(), await unused_address()
     one = transport_of(local_node("n1"), one_address, {"n2": two_address})
@@ -418,6 +423,7 @@ async def test_a_peer_that_dials_ends_the_back_off() -> None:
         await two.close()
 
 
+@pytest.mark.scenario("S43")
 async def test_a_full_default_executor_delays_no_dial() -> None:
     release = threading.Event()
     loop = asyncio.get_running_loop()
@@ -497,6 +503,7 @@ async def test_nothing_is_encoded_for_a_peer_that_is_away(monkeypatch: pytest.Mo
 # -- ends (S41, S45) --------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S45")
 async def test_closing_waits_for_nobody() -> None:
     async with SocketCluster() as cluster:
         await cluster.connected()
@@ -561,6 +568,7 @@ async def test_a_handshake_that_is_given_up_leaves_no_socket() -> None:
         await transport.close()
 
 
+@pytest.mark.scenario("S41")
 async def test_a_link_task_that_dies_does_not_die_unseen() -> None:
     class Broken:
         async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from fencepost.transport.peers.send_queues import OutgoingLanes, OutgoingQueue
 
 
@@ -34,6 +36,7 @@ def test_a_heartbeat_does_not_overtake_entries() -> None:
     assert q.take() == [b"beat1", b"entries", b"beat3"]
 
 
+@pytest.mark.scenario("S35")
 def test_too_many_bytes_drop_everything() -> None:
     q = queue()
     q.add(b"x" * 60, heartbeat=False)
@@ -92,6 +95,7 @@ def test_a_part_is_written_at_once_with_a_question_behind_it() -> None:
     assert out.queued_bytes == 0
 
 
+@pytest.mark.requirement(90)
 def test_the_next_part_waits_until_this_one_was_read_and_nothing_urgent_waits_for_it() -> None:
     out, wire = lanes()
     out.ping()

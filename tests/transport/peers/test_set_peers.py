@@ -120,6 +120,7 @@ async def test_the_list_may_name_this_node_and_say_nothing_new(nodes: Nodes) -> 
     assert list(one.links()) == ["n2"]
 
 
+@pytest.mark.scenario("S39")
 async def test_what_is_no_address_is_a_peer_that_is_down(nodes: Nodes) -> None:
     """It may stand in the log: no reason for a node to fail, nor for its other peers to be missed."""
     one, _ = await nodes.pair()
@@ -155,6 +156,7 @@ async def test_before_the_start_it_only_says_whom_to_dial(nodes: Nodes) -> None:
 # -- who goes ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S38")
 async def test_a_peer_that_is_gone_is_left_without_a_task_or_a_socket_and_refused(nodes: Nodes) -> None:
     one, two = await nodes.pair()
     await nodes.start("n3")
@@ -238,7 +240,8 @@ async def test_a_peer_may_go_in_the_middle_of_a_dial() -> None:
         await transport.close()
 
 
-async def test_a_peer_that_is_named_again_is_known_as_the_instance_it_was_s21(nodes: Nodes) -> None:
+@pytest.mark.scenario("S21")
+async def test_a_peer_that_is_named_again_is_known_as_the_instance_it_was(nodes: Nodes) -> None:
     one, two = await nodes.pair()
     one.set_peers({})
     await until(lambda: "not a member" in two.links()["n1"].last_error, "refused")
@@ -274,6 +277,7 @@ async def test_only_who_is_retired_is_refused_where_the_caller_knows_it(nodes: N
 # -- who moves (S39) --------------------------------------------------------------------------------
 
 
+@pytest.mark.scenario("S39")
 async def test_a_peer_with_another_address_is_dialled_there(nodes: Nodes) -> None:
     one, two = await nodes.pair()
     before = one._links["n2"]
@@ -297,6 +301,7 @@ async def test_a_peer_with_another_address_is_dialled_there(nodes: Nodes) -> Non
 # -- members that this node has not heard of --------------------------------------------------------
 
 
+@pytest.mark.scenario("S39")
 async def test_a_node_that_joins_is_reached_by_members_it_does_not_know_and_answers_them(nodes: Nodes) -> None:
     """n4 is told of n1 alone, and n2 leads."""
     remembered: dict[str, str] = {}
@@ -320,6 +325,7 @@ async def test_a_node_that_joins_is_reached_by_members_it_does_not_know_and_answ
     await nodes.handlers["n2"].changes.until(lambda: nodes.handlers["n2"].of("n4") == [ANSWER, ANSWER])
 
 
+@pytest.mark.scenario("S21", "S38")
 @pytest.mark.parametrize(
     ("changes", "known", "says"),
     [
@@ -327,7 +333,7 @@ async def test_a_node_that_joins_is_reached_by_members_it_does_not_know_and_answ
         ({"instance_id": "another-disk"}, {"n9": "instance-of-n9"}, "wiped or replaced"),
     ],
 )
-async def test_an_unknown_node_of_another_cluster_or_with_another_disk_is_refused_s38_s21(
+async def test_an_unknown_node_of_another_cluster_or_with_another_disk_is_refused(
     nodes: Nodes, changes: dict[str, str], known: dict[str, str], says: str
 ) -> None:
     remembered: dict[str, str] = {}

@@ -75,6 +75,7 @@ def test_damage_is_found_wherever_the_stream_is_cut() -> None:
         assert (single[1] is None) == (whole[1] is None)
 
 
+@pytest.mark.scenario("S37")
 def test_seeded_garbage_is_refused_and_never_a_frame() -> None:
     random = Random(37)
     for _ in range(2_000):
@@ -93,6 +94,7 @@ def test_garbage_behind_a_good_start_is_refused_and_never_a_frame() -> None:
     assert refused > 1_900
 
 
+@pytest.mark.scenario("S37")
 def test_a_length_bomb_is_refused_before_its_body_arrives() -> None:
     head = b"FP\x01\x01" + pack(">III", 0, 0xFFFFFFFF, 0)
     decoder = FrameDecoder()
@@ -118,6 +120,7 @@ def test_what_is_held_is_bounded_by_the_limit() -> None:
     assert decoder.held_bytes == 0
 
 
+@pytest.mark.scenario("S37")
 @pytest.mark.parametrize(
     ("stranger", "says"),
     [
@@ -136,6 +139,7 @@ def test_strangers_are_refused_with_a_guess(stranger: bytes, says: str) -> None:
     assert decode([stranger[:1]])[1] is not None
 
 
+@pytest.mark.requirement(107)
 def test_another_version_is_named() -> None:
     frame = bytearray(encode_frame(1, b""))
     frame[2] = 9

@@ -56,6 +56,8 @@ def test_a_peer_that_was_never_met_is_let_in() -> None:
     check_welcome(N1, "n2", welcome_to_peer(N2), known_instances={})
 
 
+@pytest.mark.scenario("S21", "S38")
+@pytest.mark.requirement(17)
 @pytest.mark.parametrize(
     ("changes", "says"),
     [
@@ -76,6 +78,7 @@ def test_refusals_of_a_peer_that_dials(changes: dict[str, Any], says: str) -> No
     assert caught.value.outcome is Outcome.REFUSED
 
 
+@pytest.mark.scenario("S38")
 @pytest.mark.parametrize(("changes", "says"), [*REFUSALS, ({"node_id": "n9"}, "expected n2, but n9 answers")])
 def test_refusals_of_a_peer_that_answers(changes: dict[str, Any], says: str) -> None:
     welcome = msgspec.structs.replace(welcome_to_peer(N2), **changes)
@@ -90,7 +93,8 @@ def test_a_member_that_is_not_in_the_list_of_peers_is_let_in() -> None:
     check_peer_hello(N1, hello, peers=("n2",), known_instances={"n9": "instance-of-n9"})
 
 
-def test_a_node_that_is_not_in_the_list_and_comes_with_another_disk_is_refused_s21() -> None:
+@pytest.mark.scenario("S21")
+def test_a_node_that_is_not_in_the_list_and_comes_with_another_disk_is_refused() -> None:
     hello = hello_to_peer(local_node("n9"), "n1")
     with pytest.raises(HandshakeRefused, match="disk was wiped or replaced") as caught:
         check_peer_hello(N1, hello, peers=("n2",), known_instances={"n9": "other"})
@@ -114,6 +118,7 @@ def test_a_node_that_was_removed_is_refused_as_such_unless_it_is_named_again() -
 FIRST = N1._replace(bootstrap_voters=("n1", "n2", "n3"))
 
 
+@pytest.mark.scenario("S38")
 @pytest.mark.parametrize("voters", [("n2", "n3", "n4"), ("n1", "n2"), ("n1", "n2", "n3", "n4"), ("n2",)])
 def test_nodes_that_were_first_started_with_different_voters_refuse_each_other(voters: tuple[str, ...]) -> None:
     other = N2._replace(bootstrap_voters=voters)

@@ -14,6 +14,7 @@ from .texts import FOLDER, differences, parse
 TEXTS = sorted(FOLDER.glob("*.txt"))
 
 
+@pytest.mark.scenario("S08", "S15", "S16", "S23", "S24", "S25", "S26", "S27", "S28", "S29", "S30")
 @pytest.mark.parametrize("path", TEXTS, ids=[path.stem for path in TEXTS])
 def test_text(path: Path) -> None:
     found = differences(path.read_text())
