@@ -1,4 +1,4 @@
-"""Helpers that test_walk.py shares with other tests."""
+"""Writes random logs of outbox entries into a machine, and checks the invariants after each entry."""
 
 from __future__ import annotations
 
