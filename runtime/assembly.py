@@ -1,6 +1,6 @@
 """The only place where the parts of a node are wired together.
 
-The shipped, the embedded and the simulated node are each an :class:`AssembledNode`. They differ in their ports.
+Standalone, embedded and simulated nodes are all :class:`WiredNode` objects. They differ only in their ports.
 """
 
 from __future__ import annotations
@@ -72,9 +72,9 @@ _LOG = get_logger("fencepost")
 
 VERSION = metadata.version("fencepost")
 DRAIN_TIMEOUT_S = 3.0
-"""How long a planned stop waits for running effects. The fence deals with any that take longer."""
+"""How long a planned stop waits for running effects. Any that take longer are fenced out by the next leader."""
 HAND_OVER_TIMEOUT_S = 1.5
-"""How long it then waits for a successor. Without one, the others hold an election after their timeout."""
+"""How long a planned stop then waits for a new leader. If none takes over, a normal election follows."""
 
 
 class PeerNetwork(Transport, Protocol):
@@ -95,7 +95,7 @@ class PeerNetwork(Transport, Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
-    """Everything outside a node. Threads and resources come from factories, so a failed recovery leaks none."""
+    """A node's external dependencies. Threads and resources are factories, so that a failed recovery leaks none."""
 
     directory: DataDirectory
     """Also provides the disk and entropy."""
@@ -111,7 +111,7 @@ class Ports:
     """The application's state machine. It may serve admin methods of its own."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
-    """Drives the log store, which by default runs its own thread."""
+    """Wraps the log store. By default the store is used directly, and writes on its own thread."""
     while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
     """Entered, on any thread, while the log or a snapshot is loaded."""
     tls_status: Callable[[], dict[str, Any]] = dict
@@ -241,7 +241,7 @@ class AssembledNode:
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
-        # Answers go out before effects are started, so that clients work meanwhile.
+        # The order matters: clients are answered before effects start, so that they can send more meanwhile.
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
         self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
@@ -370,7 +370,7 @@ class AssembledNode:
         )
 
     def _addresses(self) -> dict[str, str]:
-        """Where each member is: the address on record, unless it is connected at another."""
+        """Each member's peer address: the recorded one, unless the member is connected at another."""
         return {
             **self.peers.current(),
             self.identity.node_id: self.identity.peer_address,

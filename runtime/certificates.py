@@ -41,7 +41,7 @@ _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 class Authority:
-    """Methods return files as text by path, for :func:`replace_files` or ``write_new``."""
+    """A certificate authority. Methods return file contents by path, for :func:`replace_files` or ``write_new``."""
 
     def __init__(self, folder: Path, certificate: x509.Certificate, key: _Key) -> None:
         self._folder = folder
@@ -51,7 +51,7 @@ class Authority:
     @classmethod
     def create(cls, folder: Path, days: float = AUTHORITY_DAYS) -> Authority:
         key = ec.generate_private_key(ec.SECP256R1())
-        # Verifiers look an authority up by name, so two that are trusted together must differ in it.
+        # Verifiers look up an authority by name, so authorities that are trusted together need different names.
         name = _subject(f"fencepost authority {secrets.token_hex(4)}")
         builder = _builder(name, key, datetime.now(UTC) + timedelta(days), authority=True).issuer_name(name)
         return cls(folder, builder.sign(key, hashes.SHA256()), key)
@@ -82,7 +82,7 @@ class Authority:
     def issue(
         self, name: str, roles: Sequence[str], hosts: Sequence[str] = (), days: float = CERTIFICATE_DAYS
     ) -> dict[Path, str]:
-        """A new key and its certificate, which does not outlive the authority. Only a peer's can serve."""
+        """Make a key and a certificate that expires no later than the authority. Only peers get server usage."""
         now, last = datetime.now(UTC), self._certificate.not_valid_after_utc
         if last < now:
             raise TlsFailed(f"the authority in {self._folder} has expired", next_step="fencepost cert renew ca")
@@ -101,7 +101,7 @@ class Authority:
         return self._files(name, key, builder.sign(self._key, hashes.SHA256()))
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        """Must equal the authority's own, which other tools derive differently."""
+        """Copy the authority's key identifier if it has one, because other tools derive it differently."""
         with suppress(x509.ExtensionNotFound):
             own = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
             return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
@@ -120,7 +120,7 @@ def _subject(name: str) -> x509.Name:
 
 
 def _builder(subject: x509.Name, key: _Key, expires: datetime, *, authority: bool) -> x509.CertificateBuilder:
-    """With the extensions that strict RFC 5280 verification demands."""
+    """Start a certificate with the extensions that strict RFC 5280 verification requires."""
     unused = "content_commitment key_encipherment data_encipherment key_agreement encipher_only decipher_only"
     usage = x509.KeyUsage(True, key_cert_sign=authority, crl_sign=authority, **dict.fromkeys(unused.split(), False))
     return (

@@ -62,7 +62,7 @@ def write_cluster(
 
 
 def client_address(peer: str, offset: int = CLIENT_PORT_OFFSET) -> str:
-    """Where clients reach the node whose peers reach it at ``peer``. Raises ValueError."""
+    """The client address for the peer address ``peer``. Raises ValueError."""
     host, _, port = peer.rpartition(":")
     return parse_address(f"{host}:{int(port) + offset}")
 
@@ -74,8 +74,11 @@ def tls_table(node: str, **keys: object) -> str:
 def tls_like(
     example: TlsSettings, node: str, addresses: Sequence[str], out: Path
 ) -> tuple[str, dict[Path, str], list[str]]:
-    """For a new node whose file goes into ``out``: its ``[tls]`` table, and its certificate files or, without the
-    authority's key at hand, the command that makes them. ``addresses`` are its peer and client address."""
+    """Prepare TLS for a new node whose configuration file goes into ``out``, following ``example``.
+
+    Returns its ``[tls]`` table, its certificate files, and the commands that the operator must still run, for example
+    if the authority's key is not available here. ``addresses`` are the node's peer and client addresses.
+    """
     if not example.enabled:
         return "", {}, []
     folder = Path(example.ca).parent
@@ -84,7 +87,7 @@ def tls_like(
     table = tls_table(node, **keys, min_version=example.min_version, allow_plain=example.allow_plain)
     hosts = list(dict.fromkeys(host_of(each) for each in addresses if not is_wildcard(each)))
     if paths["cert"].exists():
-        if not os.access(paths["key"], os.R_OK):  # The key is on the node's machine, so only that can check them.
+        if not os.access(paths["key"], os.R_OK):  # The key is on the node's machine, so it cannot be checked here.
             return table, {}, [f"fencepost node check-config FILE    # on {node}, to check {paths['cert'].name}"]
         _check_reused(node, paths, hosts[-1])
         return table, {}, []

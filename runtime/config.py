@@ -165,7 +165,7 @@ class LimitsConfiguration:
 
 RETENTION_NS = 30 * 86_400 * SECOND
 RETENTION_COUNT = 1_000_000
-"""Why there is a bound: docs/decisions/retention.md."""
+"""docs/decisions/retention.md explains why the count is limited."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from ..raft.settings import settings_of
 from .config import SECTIONS, NodeConfiguration
 
 _READ_ONCE = ("cluster.join", "cluster.incarnation", "cluster.initial_level")
-"""A restart would not apply these either."""
+"""These apply only to a new cluster or data directory, so changing them never calls for a restart."""
 
 
 def applicable(running: NodeConfiguration, read: NodeConfiguration) -> tuple[NodeConfiguration, list[str]]:

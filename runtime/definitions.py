@@ -45,22 +45,22 @@ def _on_end(configuration: NodeConfiguration, parts: Parts) -> tuple[OnEndByEffe
 
 
 def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
-    """Raises :class:`ConfigurationError`."""
+    """The sources by name. Raises :class:`ConfigurationError`."""
     return {name: Source(each.kind, each.connector(environment)) for name, each in configuration.sources.items()}
 
 
 @dataclass
 class Findings:
-    """One line each, beginning with the setting concerned."""
+    """The results of checking the definitions. Each is one line that begins with the setting concerned."""
 
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unusable: dict[str, list[str]] = field(default_factory=dict)
-    """By resource, those warnings that keep it from working in this process."""
+    """By resource, the warnings that prevent the resource from working in this process."""
 
     @property
     def errors(self) -> list[str]:
-        """What is wrong for a node that runs here."""
+        """The findings that are errors for a node running in this process."""
         return [*self.problems, *(line for lines in self.unusable.values() for line in lines)]
 
 
@@ -71,7 +71,7 @@ def check_definitions(configuration: NodeConfiguration, *, strict: bool = False)
 
 
 def examine(configuration: NodeConfiguration) -> Findings:
-    """Imports the users' handlers, so it may take long."""
+    """Check all definitions. This imports the users' handlers, so it may be slow."""
     importlib.invalidate_caches()  # A module may have been installed since the last import.
     found = Findings()
     for name, settings in configuration.resources.items():

@@ -63,7 +63,7 @@ def _route(sink: Sink | None, level: str, processors: list[Processor]) -> None:
 
 
 def dropped_lines() -> int:
-    """How many lines the reader of this process's log has missed."""
+    """How many log lines were dropped because stderr was not read in time."""
     return 0 if _writer is None else _writer.dropped_lines
 
 

@@ -1,4 +1,4 @@
-"""A node on the real ports: files, sockets, threads and the system clock."""
+"""A node that uses real files, sockets, threads and the system clock."""
 
 from __future__ import annotations
 
@@ -187,7 +187,7 @@ class ComposedNode(AssembledNode):
             _LOG.info("waits to be added to its cluster", next_step=command)
 
     async def close(self) -> None:
-        """Authority first, then connections, then effects, the disk last. Every stage is bounded."""
+        """Stop the Raft loop first, then connections, then effects, and the disk last. Each step has a timeout."""
         self.loop.stop()
         for close in (
             *(() if self.gateway is None else (self.gateway.close,)),
@@ -204,7 +204,7 @@ class ComposedNode(AssembledNode):
         ):
             await _bounded(close.__qualname__, close())
         await self._close_resources()
-        # On a thread of its own: a disk that hangs must not keep the process from ending.
+        # Close on another thread: a disk that hangs must not keep the process from exiting.
         await _bounded("log", asyncio.to_thread(self.writer.close))
         self.directory.close()
 
@@ -231,7 +231,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         election_timeout=election_timeout,
         heartbeat_interval=configuration.raft.heartbeat_ns,
         stall_bound=election_timeout,
-        # By then an ordinary election would have started anyway.
+        # After this long an ordinary election would have started anyway.
         transfer_timeout=election_timeout,
         chunk_timeout=max(election_timeout, SECOND),
         snapshot_entries=configuration.snapshots.entries,

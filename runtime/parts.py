@@ -27,7 +27,7 @@ def own_thread(loop: asyncio.AbstractEventLoop, last: Last) -> EffectsRuntime:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Platform:
-    """What a node takes from the operating system. A test cluster replaces it; None stands for the real thing."""
+    """The operating system services that a node uses. Test clusters replace them; None selects the real one."""
 
     resolver: Resolver | None = None
     clock: Clock | None = None
@@ -42,19 +42,19 @@ class Platform:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parts:
-    """Resources and policies are merged with the configured ones."""
+    """A program's additions to a node. Its resources and policies are merged with the configured ones."""
 
     machine: Machine | None = None
-    """The state machine behind plain proposals; None for the one that keeps nothing."""
+    """The state machine that applies proposals; None for the default, which keeps no state."""
     resources: Mapping[str, Resource] = field(default_factory=dict)
     retry_policies: Mapping[str, RetryPolicy] = field(default_factory=dict)
     activation_policies: Mapping[str, ActivationPolicy] = field(default_factory=dict)
     dispatch_policies: Mapping[str, DispatchPolicy] = field(default_factory=dict)
     on_end: OnEndByEffect = field(default_factory=dict)
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
-    """Makes what effects run on, from the node's loop."""
+    """Creates the runtime that executes effects, given the node's loop."""
     definitions: Mapping[str, Any] = field(default_factory=dict)
-    """What commands for these resources mean, JSON-like, by resource: nodes compare a digest of it."""
+    """A JSON-like description of each of these resources. Nodes compare a digest of it."""
     lease_reads: bool = False
     """``Options.lease_reads``."""
     platform: Platform = field(default_factory=Platform)

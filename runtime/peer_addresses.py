@@ -34,7 +34,7 @@ class PeerAddresses(LoopObserver):
         self._told: tuple[dict[str, str], frozenset[str], dict[str, str]] | None = None
 
     def configure(self, configured: Mapping[str, str]) -> None:
-        """The file was read again."""
+        """Apply the peers of a reloaded configuration file."""
         if configured != self._configured:
             self._configured = dict(configured)
             self.warn()
@@ -101,8 +101,8 @@ class PeerAddresses(LoopObserver):
 class AddressRecorder(LoopObserver):
     """On the leader, writes the address of a member that has moved to the log, from which all nodes learn it.
 
-    A member has moved if it is connected at the address that it advertises, and that is not the address on record.
-    This is also the ``ChangeSink`` of the change. After a failure, the next check tries again.
+    A member has moved if it is connected at the address that it advertises, and that is not the recorded address. This
+    object is also the ``ChangeSink`` of the membership change. After a failure, the next check tries again.
     """
 
     def __init__(self, loop: RaftLoop, sightings: Callable[[], Mapping[str, Sighting]]) -> None:

@@ -28,16 +28,16 @@ async def run_node(
 ) -> int:
     """Run one node until SIGTERM or SIGINT, or until it fails. SIGHUP reloads it. Returns the exit code.
 
-    ``companion`` runs once the node has started, and is cancelled when it stops. If it ends first, so does the node.
-    Settings of the whole process are made here and nowhere else: it is this node's alone.
-    Raises ConfigurationError or StorageError when the node cannot even start.
+    ``companion`` runs once the node has started, and is cancelled when the node stops. If the companion ends first, the
+    node stops too. Process-wide settings are changed only here, because only here does the node own the process. Raises
+    ConfigurationError or StorageError if the node cannot start.
     """
     loop = asyncio.get_running_loop()
     node: ComposedNode
-    # Before the recovery, which may take long. The callback runs only when the node exists.
+    # Install this before recovery, which may be slow. The callback cannot run until the node exists.
     loop.add_signal_handler(signal.SIGHUP, lambda: node.reloader.request())
     _provide_descriptors(configuration)
-    # Effects run on another loop of the same kind: most of what one exchange with a server costs is the loop's.
+    # Run effects on the same kind of event loop, because loop overhead dominates the cost of a resource call.
     parts = Parts(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
     node = ComposedNode(configuration, parts=parts, while_loading=without_collections)
     node.reloader.on_change = _reconfigure_process
@@ -46,7 +46,7 @@ async def run_node(
         loop.add_signal_handler(number, stop.set)
     systemd = Notifier(os.environ)
     try:
-        # Before anything is served: with a million operations it takes a second.
+        # Do this before serving: with a million commands in memory it takes a second.
         settle_process()
         await node.start()
         systemd.ready()
@@ -90,7 +90,8 @@ def settle_process() -> None:
     gc.set_threshold(20_000, 10, 1000)
     sys.setswitchinterval(0.0005)
     if platform.libc_ver()[0] == "glibc":
-        # Reuse freed buffers. By default they go back to the kernel, and every copy of a large payload faults anew.
+        # Make malloc keep freed buffers. By default it returns them to the kernel, so every copy of a large payload
+        # causes new page faults.
         mallopt, trim_threshold, mmap_threshold = ctypes.CDLL(None).mallopt, -1, -3
         mallopt(mmap_threshold, 32 << 20)
         mallopt(trim_threshold, 64 << 20)

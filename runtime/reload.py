@@ -45,7 +45,7 @@ DRAIN_WAIT_S = 5.0
 
 @dataclass
 class Change:
-    """A checked change, with everything made that it needs."""
+    """A validated configuration change, with its new adapters already built."""
 
     configuration: NodeConfiguration
     secrets: Secrets
@@ -88,7 +88,7 @@ class Reloader:
         return ConfigurationStatus(problems, self._needs_restart, self._error)
 
     def readiness(self) -> dict[str, Check]:
-        """A node that could not activate a required resource is not ready, even while it follows."""
+        """A node that could not activate a required resource is not ready, even as a follower."""
         resources, unusable = self._node.configuration.resources, self._findings.unusable
         lines = [line for name, lines in unusable.items() if resources[name].required for line in lines]
         return {"definitions": Check(False, "; ".join(lines))} if lines else {}
@@ -97,7 +97,7 @@ class Reloader:
 
     @serves(ReloadNode)
     def serve(self, request: ReloadNode, reply: Reply[Reloaded]) -> None:
-        """The reload goes on if the caller leaves."""
+        """Start a reload, which continues even if the caller disconnects."""
 
         def ended(task: asyncio.Task[Reloaded]) -> None:
             error = TransportError("this node is stopping") if task.cancelled() else task.exception()
@@ -106,7 +106,7 @@ class Reloader:
         self._spawn(self._reload(request.dry_run)).add_done_callback(ended)
 
     def request(self) -> None:
-        """Reload for a caller who gets no reply. The result is in the log and the status."""
+        """Start a reload without a reply, as for SIGHUP. The result appears in the log and the status."""
 
         def ended(_: Reloaded | None, error: BaseException | None) -> None:
             if isinstance(error, Exception) and not isinstance(error, ConfigurationError | TransportError):
@@ -153,7 +153,7 @@ class Reloader:
         return result
 
     def _prepare(self) -> Change:
-        """Raises :class:`ConfigurationError`."""
+        """Read and check the file, and build the new adapters. Raises :class:`ConfigurationError`."""
         running = self._node.configuration
         if not running.source.name:
             raise ConfigurationError("this node was configured by its program, and has no file")
@@ -188,7 +188,7 @@ class Reloader:
         self.on_change(before, change.configuration)
 
     def _forget_findings(self, parts: list[str]) -> None:
-        """These parts have just passed the check, or are gone."""
+        """Drop earlier findings about ``parts``, which have just passed the check or were removed."""
         found, prefixes = self._findings, tuple(part + end for part in parts for end in ".:")
         found.problems = [line for line in found.problems if not line.startswith(prefixes)]
         found.unusable = {name: lines for name, lines in found.unusable.items() if f"resources.{name}" not in parts}
@@ -220,7 +220,7 @@ class Reloader:
             self._watching = self._spawn(self._watch_secrets())
 
     async def _watch_secrets(self) -> None:
-        """Acts on contents that two readings in a row agree on, since a file may be caught half written."""
+        """Apply a changed secret once two consecutive reads agree, since a file may be read while half written."""
         previous = self._secrets
         while True:
             await asyncio.sleep(POLL_S)

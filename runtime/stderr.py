@@ -1,4 +1,4 @@
-"""Standard error of a server process: a reader that is slow, stuck or gone costs log lines and nothing else."""
+"""Standard error of a server process. A slow or missing reader loses log lines, but never blocks the process."""
 
 from __future__ import annotations
 

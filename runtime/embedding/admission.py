@@ -30,11 +30,11 @@ class MachineUse:
 
 
 _USES: dict[int, MachineUse] = {}
-"""By ``id``: a machine need not be hashable, and a mark on it would end up in its snapshots."""
+"""Keyed by ``id()``: a machine need not be hashable, and an attribute on it could end up in its snapshots."""
 
 
 def check_methods(machine: object) -> None:
-    """Raise :class:`ConfigurationError` if it can never work; warn if it works only until a snapshot is due."""
+    """Raise :class:`ConfigurationError` if ``apply`` is unusable. Only warn if a snapshot method is unusable."""
     name = type(machine).__name__
 
     def usable(method: str) -> bool:
@@ -61,7 +61,8 @@ def acquire(machine: object) -> MachineUse:
         use = _USES[id(machine)] = MachineUse(_snapshot(machine))
         try:
             weakref.finalize(machine, _USES.pop, id(machine))
-        except TypeError:  # No weak references: keep it, so that no other object gets its id.
+        # The machine does not support weak references. Keep it alive, so that no other object gets its id.
+        except TypeError:
             use.keep_alive = machine
     if use.running or (use.changed and not _reset(machine, use.initial)):
         why = "belongs to a running node" if use.running else "holds an earlier node's state and cannot be reset"
@@ -73,7 +74,7 @@ def acquire(machine: object) -> MachineUse:
 def _snapshot(machine: Any) -> list[bytes] | None:
     try:
         return None if inspect.iscoroutinefunction(machine.snapshot) else [bytes(each) for each in machine.snapshot()]
-    except Exception:  # Missing or unfinished; the machine still works until a snapshot is due.
+    except Exception:  # ``snapshot`` is missing or unfinished; the machine still works until a snapshot is due.
         return None
 
 

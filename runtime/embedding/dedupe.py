@@ -14,8 +14,10 @@ _MS = 1_000_000
 _UUID_LENGTH = 36
 
 AHEAD_NS = 60 * SECOND
-"""An expired id is still refused if its clock was ahead of cluster time by up to this much. The bound keeps one very
-fast clock from getting every new id refused."""
+"""An expired id is still refused if its timestamp was ahead of cluster time by up to this much.
+
+Without the bound, one client with a very fast clock could cause every new id to be refused.
+"""
 
 
 class Remembered(NamedTuple):
@@ -52,7 +54,7 @@ class Ids:
         return self._by_id.get(operation_id)
 
     def was_applied(self, operation_id: str, index: int) -> bool | None:
-        """Whether the past entry at ``index``, which has this id, was applied. None if that can no longer be told."""
+        """Whether the past entry at ``index``, which has this id, was applied. None if that is no longer known."""
         record = self._by_id.get(operation_id)
         if record is not None and record.index == index:
             return True

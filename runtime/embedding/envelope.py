@@ -1,12 +1,11 @@
 """The encoding of proposals in the log, and of their responses.
 
-::
+An entry is a magic string, a version byte and an :class:`Envelope` in msgpack. A response is a version byte and an
+:class:`ApplyResult` in msgpack.
 
-    entry     magic, version, msgpack of Envelope
-    answer    version, msgpack of Verdict
-
-A leader refuses anything else before the log. Earlier versions did not, so every node ignores such an entry when it
-applies it. That includes an unknown version: a new one needs a new feature level, which stops older nodes first.
+A leader refuses any other proposal before appending it. Earlier versions did not, so every node ignores such an entry
+when it applies it. That includes an unknown version: a new one needs a new feature level, which stops older nodes
+first.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ async def follow(
         if at > applier.last_applied:
             await watch.entries_applied()
         else:
-            await asyncio.sleep(0)  # A page from memory is returned without giving the node a turn.
+            await asyncio.sleep(0)  # Reading a page from memory never yields to the event loop, so yield here.
 
 
 def _applied(machine: EmbeddedMachine[C, Any], entry: Entry) -> LogEntry[C] | None:

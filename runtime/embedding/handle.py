@@ -52,7 +52,9 @@ class Handle(Generic[R]):
         try:
             answer = self._sending.result()
         except OperationIdReused:
-            # Earlier versions stored sets in hash order. The first check fails if the object has changed since.
+            # Earlier versions encoded sets in hash order, so the stored payload may differ only in that order. If it
+            # does, resubmit the stored bytes. The first check fails if the caller has since modified the payload
+            # object.
             if not equal_but_for_set_order(self._payload, self._command.payload):
                 raise
             stored = await self._submitter.stored_payload(self.operation_id)

@@ -18,7 +18,7 @@ class Life:
     """Bound to the event loop that created it."""
 
     def __init__(self, configuration: NodeConfiguration, parts: Parts, *, timeout_s: float) -> None:
-        """Opens the data directory and reads the log. Raises what :class:`ComposedNode` raises."""
+        """Open the data directory and read the log. Raises the same errors as :class:`ComposedNode`."""
         event_loop = asyncio.get_running_loop()
         self.composed = ComposedNode(configuration, parts=parts)
         machine = parts.machine if isinstance(parts.machine, EmbeddedMachine) else None

@@ -16,7 +16,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Execute ``work`` on ``loop`` and wait for it on the current one. Cancellation is passed on."""
-    # A loop that has stopped would never answer. Executed here, the work finds its node closed and says so.
+    # A stopped loop would never answer. Run the work here instead, where it reports that the node is closed.
     if loop is asyncio.get_running_loop() or not loop.is_running():
         return await work
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
@@ -40,7 +40,7 @@ class Home:
 
 
 def at_home(method: F) -> F:
-    """Execute an async method on ``self._home``, once there is one."""
+    """Execute an async method on the loop ``self._owner_loop``, or on the current loop if that is None."""
 
     @functools.wraps(method)
     async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -169,11 +169,11 @@ class EmbeddedMachine(Generic[C, R]):
         if 0 < self._tracked_from <= index:
             at = bisect_left(self._unapplied, index)
             return self._unapplied[at : at + 1] != [index]
-        # This node got the entry's effect from a snapshot.
+        # This node received the entry as part of a snapshot, so only the id records can tell.
         return self.ids.was_applied(envelope.operation_id, index)
 
     def log_starts_at(self, index: int) -> None:
-        """Drop what was noted about compacted entries."""
+        """Forget the unapplied indexes that were compacted out of the log."""
         if self._unapplied and self._unapplied[0] < index:
             del self._unapplied[: bisect_left(self._unapplied, index)]
             self._tracked_from = index
@@ -240,7 +240,7 @@ class Prepared:
     ids: Ids
     applied: int
     state: Any
-    """The user's chunks, or what their ``prepare`` returned."""
+    """The application's chunks, or what its ``prepare`` returned."""
     is_initial: bool
 
     def discard(self) -> None:

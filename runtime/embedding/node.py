@@ -312,7 +312,7 @@ class Node(Generic[C, R]):
         try:
             return await life.submissions.client.remove_member(node, timeout_s=timeout_s)
         except OutcomeUnknown:
-            # A program closes its node once that is removed, which can be before the leader's reply arrives.
+            # A program closes its node once the node is removed, which may be before the leader's reply arrives.
             committed = life.composed.raft.committed_configuration()
             if node not in committed.retired:
                 raise

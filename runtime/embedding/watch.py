@@ -23,7 +23,7 @@ class Watch(LoopObserver):
         self._loop = loop
         self._incarnation = incarnation
         self._leads_in = 0
-        """The term in which this node leads and has applied an entry of its own; 0: none."""
+        """The term in which this node leads and has applied an entry of that term; 0 otherwise."""
         self._for_leadership = asyncio.Event()
         self._for_entries = asyncio.Event()
         self.ended = False
@@ -32,7 +32,7 @@ class Watch(LoopObserver):
         self._check_removal()
 
     def note_removal(self) -> None:
-        """Also called if a peer refuses this node, which is how one learns of a removal that it was away for."""
+        """Record the removal. A node that was down when it was removed learns of it when a peer refuses it."""
         self.removed = True
         self._for_leadership.set()
 

@@ -113,7 +113,7 @@ def _sqlite(connection: sqlite3.Connection, token: ScopeToken) -> None:
 
 
 def _postgres_call(token: ScopeToken) -> str:
-    """Hexadecimal literals, because each driver has its own placeholders."""
+    """Build the call with hexadecimal literals, because each driver has its own placeholder syntax."""
     values = (f"convert_from(decode('{field.encode().hex()}', 'hex'), 'UTF8')" for field in token_fields(token))
     return f"SELECT fencepost_scopes.guard({', '.join(values)})"
 
@@ -132,7 +132,7 @@ def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...
 
 @contextmanager
 def _translating(token: ScopeToken) -> Iterator[None]:
-    """Turn a server's refusal, in any driver's exception, into fencepost's."""
+    """Convert the server's refusal, wrapped in any driver's exception, to a fencepost error."""
     try:
         yield
     except Exception as error:

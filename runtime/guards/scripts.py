@@ -14,7 +14,8 @@ IDLE_TIMEOUT_S = 10
 POSTGRES_INSTALLED = """SELECT 1 FROM pg_catalog.pg_proc JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
     WHERE proname = 'guard' AND nspname = 'fencepost_scopes'"""
 
-# Not the ledger's schema: that belongs to the nodes' role, which need not be the application's.
+# This has a schema of its own, because the ledger's schema belongs to the nodes' database role, which may differ from
+# the application's.
 POSTGRES = rf"""-- BEGIN; SELECT fencepost_scopes.guard(cluster, scope, token); your statements; COMMIT;
 -- Other roles need: GRANT USAGE ON SCHEMA fencepost_scopes TO role;
 DO $install$ BEGIN

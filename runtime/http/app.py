@@ -107,7 +107,8 @@ class NodeApp:
             if path == "/openapi.json":
                 return _document(prefix)
             body, content_type = page.assets()[path]
-            if path == "/" and prefix:  # A proxy may serve the page at /prefix too, where relative URLs go astray.
+            # A proxy may serve the page at /prefix without a slash, which would break relative URLs.
+            if path == "/" and prefix:
                 body = body.replace(b'="page/', f'="{prefix}/page/'.encode())
             return HttpAnswer(200, body, content_type, tuple(page.HEADERS.items()))
         if CONNECTION not in scope:  # A host application may be public.
@@ -138,7 +139,7 @@ class NodeApp:
 
 
 def _route(scope: Scope, path: str) -> tuple[Operation, dict[str, str]]:
-    """The operation and its path parameters. Starlette's router cannot tell x/cancel from the id x%2Fcancel."""
+    """The route and its path parameters. Starlette's router cannot tell x/cancel from the id x%2Fcancel."""
     method = "GET" if scope["method"] == "HEAD" else scope["method"]
     for template, (pattern, operations) in _ROUTES.items():
         if found := pattern.fullmatch(path):

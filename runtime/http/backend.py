@@ -1,6 +1,6 @@
 """Executes API requests on this node, or on the leader under the caller's own identity.
 
-Every request passes this node's gate first. The leader authorizes and audits a forwarded one again.
+This node's access gate checks every request first. The leader authorizes and audits a forwarded request again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ PEER_TIMEOUT_S = 0.8
 _IDLE_CLIENTS_MAX = 32
 _CROWD = 16
 _GATHER_S = 0.002
-"""With this many requests in progress, submissions are gathered for this long."""
+"""With ``_CROWD`` or more requests in progress, submissions are collected for this long and sent together."""
 
 
 class Backend:
@@ -71,7 +71,7 @@ class Backend:
         return self.requests > REQUESTS_MAX
 
     def responding(self, status: int) -> list[tuple[bytes, bytes]]:
-        """Count a response, and return the headers that all have."""
+        """Count a response, and return the headers that every response has."""
         self.responses[status] += 1
         raft = self.node.raft
         return [
@@ -83,7 +83,7 @@ class Backend:
         ]
 
     def send_soon(self) -> None:
-        """Under load, wait for more: a write costs as much as dozens of commands, and clients return one by one."""
+        """Send the queued submissions. Under load, first wait briefly for more, since each log write is costly."""
         self.node.loop.event_loop.call_later(_GATHER_S if self._crowded else 0, self._send)
 
     def _send(self) -> None:
@@ -135,7 +135,7 @@ class _Reply(asyncio.Future[Any]):
 
 
 class _Frame:
-    """The ``ports.Connection`` of submissions that one caller makes together, on any number of HTTP connections."""
+    """A batch of one caller's submissions, from any number of HTTP connections. Implements ``ports.Connection``."""
 
     def __init__(self, session: Session, wait: Wait, timeout_s: float) -> None:
         node = session.backend.node
@@ -159,7 +159,7 @@ class _Frame:
         self._deliver([(number, why)])
 
     def answer(self, answers: list[Answer]) -> None:
-        # Not within the node's turn, where an exception would end the node.
+        # Deliver later: this runs inside the Raft loop, where an exception would stop the node.
         self._loop.call_soon(self._deliver, [(each.request_id, each) for each in answers])
 
     def _give_up(self, why: str) -> None:
@@ -222,7 +222,7 @@ class Session:
         return frame.deadline, partial(frame.abandon, number)
 
     async def settle(self, command: Command, wait: Wait, deadline: float, answer: Answer | str) -> Answer:
-        """Return or raise this node's answer if it is final, and otherwise the leader's."""
+        """Return or raise this node's answer if it is final. Otherwise forward the command to the leader."""
         loop = self.backend.node.loop.event_loop
         if isinstance(answer, str):
             raise _unknown(command, answer)

@@ -1,4 +1,4 @@
-"""Decides who is calling, and keeps out other machines and foreign web pages. Rights are the gate's business."""
+"""Identifies callers, and rejects anonymous remote or cross-origin requests. The access gate checks rights."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Callers:
         return Session(self._backend, principal, handler, host, token, None if token else certificate)
 
     def admit_to_files(self, scope: Scope, headers: dict[bytes, bytes]) -> None:
-        """The page holds no data and is the sign-in form, so it is public wherever one can sign in."""
+        """The page's files hold no data and include the sign-in form, so they are public if signing in is possible."""
         node = self._backend.node
         if node.tls is None and not node.applier.cluster.state.tokens:
             self._admit_anonymous(scope, headers)

@@ -1,4 +1,4 @@
-"""The operations on the cluster: its state, its events and its leader."""
+"""The routes for the cluster's state, events and leadership."""
 
 from __future__ import annotations
 
@@ -104,7 +104,8 @@ async def get_events(call: Call) -> Any:
         raise CommandInvalid("the Last-Event-ID is not the id of an event")
     process = call.backend.node.identity.process
     cursor = {"after_index": int(last[1]), "after_number": int(last[3]) if last[2] == process else 0}
-    first = await _new_events(call.session, process, cursor)  # A refusal needs its own status code.
+    # Read before streaming, so that a refusal gets its own status code.
+    first = await _new_events(call.session, process, cursor)
     stream = () if call.scope["method"] == "HEAD" else _stream(call.session, process, cursor, first)
     return StreamingResponse(stream, media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 

@@ -1,4 +1,4 @@
-"""The operations on commands."""
+"""The routes for commands."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _WINDOW = 256
 """Lines of a batch that are in flight together."""
 WAITS = {None: Wait.COMMITTED, "accepted": Wait.ACCEPTED, "committed": Wait.COMMITTED, "done": Wait.DONE}
 _REREAD_S = 1.0
-"""A waiting read is repeated this often, since this node may be cut off or skip entries by a snapshot."""
+"""A waiting read is repeated this often, since this node may be partitioned or catch up from a snapshot."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
@@ -268,7 +268,7 @@ async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> 
             answer = await call.session.submit(command, WAITS[call.query.wait], timeout_s)
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
-                # Later windows could overtake this line in its lane, and each would wait for the timeout.
+                # Stop the batch: later lines could overtake this one in its lane, and each would wait for the timeout.
                 stopped = stopped or Busy(f"not sent, because line {number} ended with {error.code}")
             return _failed_line(number, error, id=command.operation_id)
         return BatchLine(number, _receipt(command, answer))

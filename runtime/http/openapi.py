@@ -1,4 +1,4 @@
-"""Generates the OpenAPI document from the declared operations."""
+"""Generates the OpenAPI document from the declared routes."""
 
 from __future__ import annotations
 

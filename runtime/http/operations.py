@@ -1,4 +1,4 @@
-"""What the API's operations share: their declaration, the decoding of requests and the encoding of responses."""
+"""What the API's routes share: their declaration, the decoding of requests and the encoding of responses."""
 
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ class Call:
 
 
 def path_prefix(scope: Scope, headers: dict[bytes, bytes]) -> str:
-    """What the caller's URLs have before the API's own paths: a reverse proxy's prefix, then the mount point."""
+    """The part of the caller's URLs before the API's paths: a reverse proxy's prefix, then the mount point."""
     mounted = quote(scope.get("root_path", ""))
     # Each proxy of a chain appends its prefix. Only a plain path is used, so the header cannot name another host.
     forwarded = b"".join(each.strip().rstrip(b"/") for each in headers.get(b"x-forwarded-prefix", b"").split(b","))
@@ -191,7 +191,8 @@ def _unpack(data: bytes) -> bytes:
 def decode(data: bytes, model: type[T]) -> T:
     try:
         value = values.parse(data)
-        # The slower parser is needed only if a duplicate key may have been dropped, which removes a colon.
+        # Only the slower parser detects duplicate keys. It is needed if re-encoding loses a colon, or if the input may
+        # contain an escaped colon.
         if b"\\u003" in data or encode(value).count(b":") != data.count(b":"):
             value = values.parse(data, unique_keys=True)
         return msgspec.convert(value, model)
@@ -223,7 +224,7 @@ def seconds(duration: str) -> float:
 
 
 def stored_value(data: bytes) -> Any:
-    """A stored payload or result for :func:`encode`: its JSON without parsing any number, or else its text."""
+    """Prepare a stored payload or result for :func:`encode`: valid JSON is embedded as is, anything else as text."""
     try:
         return msgspec.Raw(msgspec.json.format(data.decode(), indent=-1)) if data else None
     except (ValueError, msgspec.DecodeError, RecursionError):

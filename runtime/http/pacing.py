@@ -27,7 +27,7 @@ class Pacer:
             return await asyncio.to_thread(self._timed, work) if on_thread else self._timed(work)
 
     def _timed(self, work: Callable[[], T]) -> T:
-        """Not processor time: on a busy machine, that share could be all that the node gets."""
+        """Measure elapsed time, not CPU time: on a busy machine the node may get only a fraction of a CPU."""
         start = time.monotonic()
         try:
             return work()

@@ -1,4 +1,4 @@
-"""The operations on resources."""
+"""The routes for resources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The operations on scopes. No node keeps state for a holder, so each request may go to any of them."""
+"""The routes for scopes. No node keeps a session for a holder, so each request may go to any node."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ async def release_scope(call: Call) -> Lease:
 
 
 def _session(given: dict[str, Any]) -> bytes:
-    """Each lease is number 0 of its own session, which is bound to its scope."""
+    """Derive a lease session from the secret and the scope. Each HTTP lease is number 0 in a session of its own."""
     return hashlib.sha256((given["lease"] + given["scope"]).encode()).digest()
 
 

@@ -1,8 +1,9 @@
 """Handles one request: forwards it, refuses it, replays its response, or reports an unknown outcome.
 
-The order is: mark durably, send, store the response durably, respond. A request is sent at most once unless the
-API recognises its key. A higher token waits for requests in flight with lower ones, so a deposed leader's request
-cannot follow its successor's, unless the API continues one that the proxy has timed out.
+The order is: durably mark the request as sent, send it, durably store the response, respond. A request is sent at most
+once unless the API recognises its key. A request with a higher token waits for those in flight with lower ones. A
+deposed leader's request therefore cannot take effect after its successor's, unless the API keeps working on a request
+that the proxy has timed out.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class FencedProxy:
         self._durably = Writer(marks)
         self._under_way: dict[Bearer, set[asyncio.Future[None]]] = {}
         self._sent: set[str] = set()
-        """Operations that this process has marked and not yet settled."""
+        """The operation ids that this process has marked as sent, and whose outcome it has not stored yet."""
         self._stopping = False
 
     async def drain(self, within_s: float) -> None:
@@ -158,7 +159,8 @@ class FencedProxy:
                 )
             await self._durably(lambda: self._marks.unfenced(time.time_ns()))
             return await self._pass(request)
-        # A claim with a higher token either precedes the mark, which is then refused, or waits for this request.
+        # Register the request before marking it. A claim with a higher token then either comes first, and the request
+        # is refused, or waits for the request.
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         requests = self._under_way.setdefault(bearer, set())
         requests.add(done)
@@ -229,7 +231,7 @@ class FencedProxy:
         if lower:
             await asyncio.wait(set().union(*lower))
 
-    # -- the other side -----------------------------------------------------------------------------------
+    # -- the upstream API ---------------------------------------------------------------------------
 
     async def _send(self, request: HttpRequest) -> Reply:
         lines = [value for name, value in request.headers if name == "connection"]

@@ -1,7 +1,7 @@
-"""The proxy's fence file: the fence, and each forwarded operation with its response.
+"""The proxy's fence file: the fence, and each forwarded request with its response.
 
-One durable transaction checks the token, deduplicates and marks the operation. An operation that is still marked at
-startup is in doubt, since the API may have executed it. Only one process may hold the file.
+One durable transaction checks the token, deduplicates the request and marks it as sent. A request that is still marked
+at startup is in doubt, since the API may have executed it. Only one process may hold the file.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class MarkState(StrEnum):
 
 
 class Stored(NamedTuple):
-    """The original response to an operation."""
+    """The original response to a request."""
 
     status: int
     headers: list[tuple[str, str]]
@@ -152,8 +152,10 @@ class Marks:
     # -- transactions -----------------------------------------------------------------------------------
 
     def together(self, works: Sequence[Callable[[], Any]]) -> list[tuple[Any, Exception | None]]:
-        """Execute in order, in one transaction. One that raises :class:`FencepostError` is rolled back alone. No result
-        is durable until this returns. Raises ``sqlite3.Error``."""
+        """Execute the functions in order, in one transaction. Results are durable only once this returns.
+
+        A function that raises :class:`FencepostError` is rolled back alone. Raises ``sqlite3.Error``.
+        """
         connection = self._connection
         results: list[tuple[Any, Exception | None]] = []
         connection.execute("BEGIN IMMEDIATE")
@@ -177,10 +179,11 @@ class Marks:
     def mark(
         self, bearer: Bearer, operation_id: str, digest: bytes, now_ns: int, *, again_ns: int
     ) -> Stored | MarkState | None:
-        """Check the fence, deduplicate and mark. An operation in doubt is marked again within ``again_ns``.
+        """Check the fence, deduplicate the request and mark it as sent.
 
-        Returns None if the request is to be sent, otherwise its stored response or the state that prevents sending.
-        Raises :class:`FenceError` or :class:`OperationIdReused`, and then marks nothing.
+        A request in doubt may be sent again until ``again_ns`` after it was first sent. Returns None if the request is
+        to be sent, otherwise its stored response or the state that prevents sending. Raises :class:`FenceError` or
+        :class:`OperationIdReused`, and then marks nothing.
         """
         self._pass(self._fence(bearer.scope), bearer, now_ns, strictly=self.mode is FenceMode.ENFORCE)
         row = self._connection.execute(
@@ -228,13 +231,13 @@ class Marks:
         self._connection.execute("UPDATE proxy_answers SET answered = answered + 1")
 
     def lost(self, operation_id: str) -> None:
-        """Put the operation in doubt."""
+        """Record that the request's outcome is unknown."""
         self._connection.execute(
             "UPDATE proxy_operations SET state = ? WHERE operation_id = ?", (MarkState.DOUBT, operation_id)
         )
 
     def released(self, operation_id: str) -> None:
-        """This attempt was not executed. The operation is forgotten unless it was sent before."""
+        """Record that this attempt was not executed. The request is forgotten, or in doubt if it was sent before."""
         self._connection.execute("DELETE FROM proxy_operations WHERE operation_id = ? AND sent = 1", (operation_id,))
         self.lost(operation_id)
 
@@ -272,7 +275,7 @@ class Marks:
             "operations": {state.value: states.get(state.value, 0) for state in MarkState},
         }
 
-    # -- inside ----------------------------------------------------------------------------------------
+    # -- the fence ----------------------------------------------------------------------------------
 
     def _fence(self, scope: str = "") -> StoredFence | None:
         execute = self._connection.execute
@@ -285,7 +288,7 @@ class Marks:
         return StoredFence(self._resource, self._cluster, FencingToken(row[0], row[1]), row[2])
 
     def _pass(self, stored: StoredFence | None, bearer: Bearer, now_ns: int, *, strictly: bool) -> None:
-        """Check and raise the fence. Observing counts a stale token and lets it pass, but never another cluster's."""
+        """Check and raise the fence. Observe mode only counts a stale token, but still refuses another cluster's."""
         known = stored or StoredFence(self._resource, self._cluster, FencingToken(0, 0), "")
         try:
             rises = check_fence(self._resource, known, bearer.cluster, bearer.token, bearer.holder)

@@ -76,7 +76,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
 
 
 async def _follow_secret(proxy: FencedProxy, file: SecretFile) -> None:
-    """Uses contents that two readings in a row agree on, since the file may be caught half written."""
+    """Reload the secret once two consecutive reads agree, since the file may be read while half written."""
     previous = proxy.authorization
     while True:
         await asyncio.sleep(POLL_S)

@@ -31,7 +31,7 @@ class Source(NamedTuple):
 
 
 class SourceCoordinator(LoopObserver):
-    """The relays share a thread of their own, since effects may run on the node's loop or block theirs."""
+    """The relays have their own thread, because effects may run on the node's loop or block the effects loop."""
 
     def __init__(
         self, sources: Mapping[str, Source], cluster_id: str, effects: EffectsCoordinator, service: ClientService
@@ -73,7 +73,8 @@ class SourceCoordinator(LoopObserver):
             self._replacements_seen = replacements.count
             resources = self._effects.status()
             effects = {scope(name, effect) for name, each in resources.items() for effect in each["effects"]}
-            if effects != self._known_effects:  # A relay's claim lets the rows of new effects through.
+            # Restart the relays, which then retry the rows that were refused for an unknown effect.
+            if effects != self._known_effects:
                 self._known_effects = effects
                 for name in list(self._progress):
                     self._stop(name)
@@ -136,7 +137,7 @@ class SourceCoordinator(LoopObserver):
 
 
 async def _run(relay: Relay, stop: Future[None]) -> None:
-    """Cancels the relay once, and waits until it has closed its connections."""
+    """Run the relay until ``stop`` is cancelled, then wait until it has closed its connections."""
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(relay.run())
         await asyncio.wrap_future(stop)

@@ -23,10 +23,10 @@ Batch = Sequence[tuple[Row, Submission | FencepostError]]
 
 
 class Outcome(NamedTuple):
-    """Rows in neither list wait behind a refused row, or for a busy resource."""
+    """A row in neither list stays in the table, because its lane has a refused row or its resource is busy."""
 
     committed: list[tuple[Row, int]]
-    """With the log index."""
+    """Each committed row, with its log index."""
     refused: list[tuple[Row, str]]
     busy: set[str]
     """The resources that can take no more commands for now."""
@@ -38,9 +38,9 @@ class Intake:
         self._leading = leading
 
     async def submit(self, batch: Batch) -> Outcome | None:
-        """Commit the rows that may go. None if the same batch has to be submitted again.
+        """Commit the acceptable rows. Returns None if the same batch has to be submitted again.
 
-        They form one proposal, so the log keeps a prefix of them whatever happens, and repeating it preserves order.
+        The rows form one proposal, so the log always keeps a prefix of them, and repeating the batch preserves order.
         """
         if not self._leading():
             return None
@@ -53,7 +53,8 @@ class Intake:
                 continue
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
                 await asyncio.sleep(0)  # At most one disk read for each iteration of the node's loop.
-            # Refusals are predicted: once the log refuses a command, the rest of its lane has been committed.
+            # Check for refusals before submitting. If the log refused a command instead, the later commands of its lane
+            # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
                 # Times and metadata are not part of a command's identity.
@@ -91,7 +92,7 @@ class Intake:
 
 
 def _stored(code: str, message: str) -> str:
-    """ASCII, which a database of any encoding can hold."""
+    """Format an error for the table as ASCII, which a database of any encoding can hold."""
     return f"{code}: {message[:1000]}".replace("\0", r"\x00").encode("ascii", "backslashreplace").decode()
 
 

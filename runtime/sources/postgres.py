@@ -1,11 +1,12 @@
 """The outbox table in PostgreSQL.
 
-Ids are assigned before commit, so a row can appear below those already relayed. Always reading from the first row
-would find it, but would also scan every blocked row, and every deleted row that an open transaction keeps from vacuum.
-So a read continues where the last one ended, or at the lowest id that the last one's snapshot could not see.
+Ids are assigned before commit, so a row can appear with a lower id than rows already relayed. Always reading from the
+first row would find it, but would also scan every blocked row, and every deleted row that vacuum cannot remove yet. So
+each read continues after the previous one, or from the lowest id that the previous read's snapshot could not see.
 
-NOTIFY serialises the commits that use it. Writers therefore notify only while the relay is idle, which it signals by
-holding an advisory lock. Those that did not notify share that lock until they commit, so the relay cannot miss them.
+NOTIFY serialises the commits that use it. Writers therefore notify only while the relay is idle, which the relay
+signals by holding an advisory lock exclusively. A writer that does not notify holds that lock in shared mode until it
+commits, so the relay cannot become idle and miss its rows.
 """
 
 from __future__ import annotations
@@ -47,12 +48,12 @@ __all__ = ["MIGRATION", "SCHEMA", "PostgresTable"]
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
 _UNNOTIFIED_POLL_S = 0.016
-"""While an open transaction or rows that cannot be relayed keep the relay from becoming idle."""
+"""The poll interval while an open transaction or blocked rows keep the relay from becoming idle."""
 _BECOME_IDLE = f"SELECT 1 WHERE pg_try_advisory_lock({IDLE_LOCK})"
 _FIRST, _LAST = -(2**63) + 1, 2**63 - 1
 
-# Applications add columns and change types. So columns are cast to text, and every name that is not one of the table's
-# is qualified: a new column of that name would take its place.
+# Applications add columns and change types. So columns are cast to text, and names from outside the table are
+# qualified, because a new column with the same name would shadow them.
 _NAMES = "(SELECT json_array_elements_text($1::text::json))"
 """A subquery is hashed, whereas an array would be searched for every row."""
 # "id + 0" keeps the planner from choosing the primary key, here and below.
@@ -66,7 +67,7 @@ _FILES = """coalesce(pg_relation_filenode('fencepost_outbox')::bigint,
     (SELECT sum(pg_relation_filenode(relid)::bigint)::bigint FROM pg_partition_tree('fencepost_outbox')), 0)"""
 _DOUBTS = """to_regclass('fencepost_outbox') <> 'fencepost_outbox'::regclass,
     current_setting('transaction_read_only') = 'on' OR row_security_active('fencepost_outbox')"""
-"""For :meth:`PostgresTable._verify`. The cast is resolved when a statement is prepared, the function at every use."""
+"""The inputs of :meth:`PostgresTable._verify`. The cast is resolved once, ``to_regclass`` on every execution."""
 _IS_MIGRATED = f"""(SELECT count(*) = {len(ADDED_COLUMNS)} FROM pg_attribute
     WHERE attrelid = 'fencepost_outbox'::regclass AND attname IN {ADDED_COLUMNS})"""
 _ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM deadline) AS deadline,
@@ -126,7 +127,7 @@ def _read(text: str, migrated: bool) -> str:
 
 
 def _json(names: Collection[str]) -> str:
-    """A lane that could not be decoded cannot be sent back either. Each of its rows is refused anyway."""
+    """Encode names for a query. Undecodable characters are replaced; rows that contain them are refused anyway."""
     return json.dumps(list(names), ensure_ascii=False).encode("utf-8", "replace").decode()
 
 
@@ -183,8 +184,10 @@ class PostgresTable:
         return rows, more
 
     async def _verify(self, shadowed: bool, restricted: bool) -> None:
-        """Reading goes on working after changes that make its result misleading: a retired server, a new policy, or a
-        new table earlier in the search path."""
+        """Detect changes after which reads still succeed but give misleading results.
+
+        These are a server that became read-only, a new row security policy, and a new table earlier in the search path.
+        """
         if shadowed:
             self._connection.drop()
             raise unavailable(

@@ -16,14 +16,14 @@ class SourceConnection(PostgresConnection):
     _encoding = ""
 
     async def _prepare(self, connection: Any) -> None:
-        """A direct connection keeps its settings, for :meth:`fetch`."""
+        """On a direct connection, apply the settings to the whole session, so that :meth:`fetch` can rely on them."""
         self._encoding = connection.get_settings().server_encoding
         if self._direct:
             settings = self._local_settings(default_transaction_isolation="'read committed'")
             await connection.execute(settings.replace("SET LOCAL", "SET").replace(", true)", ", false)"))
 
     def _local_settings(self, **overrides: str) -> str:
-        # A queue's statistics are always out of date, so the planner is left no choice.
+        # A queue table's statistics are always out of date, so force the planner to use indexes.
         overrides |= dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_sort", "jit"), "off")
         return super()._local_settings(**overrides, plan_cache_mode="force_generic_plan")
 
@@ -41,9 +41,9 @@ class SourceConnection(PostgresConnection):
             return await session.fetch(sql, *parameters)
 
     async def text_format(self) -> str:
-        """The format that selects a column as text.
+        """The format string that selects a column as text.
 
-        Other encodings than UTF-8 are read as stored. If the server converted them, one bad byte would fail the read.
+        Encodings other than UTF-8 are read as stored. If the server converted them, one bad byte would fail the read.
         """
         await self.open()
         return "{}::text" if self._encoding == "UTF8" else "convert_to({}::text, getdatabaseencoding())"
@@ -63,7 +63,7 @@ class SourceConnection(PostgresConnection):
 
 
 async def _convert(session: Session, stored: list[bytes], texts: dict[bytes, str]) -> None:
-    """Have the server convert what it can, in halves if necessary. Python's codecs differ from its own."""
+    """Convert on the server, whose codecs differ from Python's. On failure, bisect to skip the invalid values."""
 
     async def convert_all() -> None:
         texts.update((cell, converted.decode()) for cell, converted in await session.fetch(_TO_UTF8, stored))

@@ -49,7 +49,8 @@ _READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_out
     FROM unnest(current_schemas(false)) AS schema"""
 _LEDGER_SCHEMA = "fencepost"
 
-# A policy's condition cannot be evaluated for rows that it hides, so only the constant true counts as hiding none.
+# A policy's condition cannot be tested on rows that it hides, so every condition but the constant true is assumed to
+# hide rows.
 _READ_RESTRICTED = """SELECT DISTINCT name
     FROM unnest(ARRAY['fencepost_outbox', 'fencepost_source']) AS name, unnest(ARRAY['r', 'w', 'd']) AS command
     WHERE row_security_active(name) AND (name, command) <> ('fencepost_source', 'd') AND (
@@ -61,7 +62,7 @@ _READ_RESTRICTED = """SELECT DISTINCT name
 
 
 async def create_tables(session: Session, source: str, schema: str) -> Location:
-    """Unless ``schema`` asks for it, no table is created in front of an existing one, whose rows would be abandoned."""
+    """Create or migrate the tables. An existing table is never shadowed, unless ``schema`` asks for that."""
     path = await session.fetch(_READ_PATH)
     names = {quoted: name for quoted, _, name in path}
     found = next((quoted for quoted, has_outbox, _ in path if has_outbox), "")

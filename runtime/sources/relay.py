@@ -69,11 +69,11 @@ class Relay:
         self._unmarked: set[str] = set()
         """Lanes with a refused row whose error could not be stored."""
         self._undeleted: set[Hashable] = set()
-        """Committed rows that could not be deleted. They are not submitted again: a lock may outlast the retention."""
+        """Committed rows that could not be deleted. They are not resubmitted, since their ids may have expired."""
         self._stranded = False
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Relay rows until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._survey())
@@ -119,7 +119,8 @@ class Relay:
             self._undeleted.add(row[:2])
         self._window.pause(outcome.busy)
         if not more:
-            # The effects go before the delete, and the next batch grows, which leaves the writers more of the database.
+            # Delay the delete. This lets the effects run first and makes the next batch larger, which reduces the load
+            # on the application's database.
             await asyncio.sleep(min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s))
         done = [row for row in rows if row[:2] in self._undeleted]
         settled = await self._table.settle(done, outcome.refused) if done or outcome.refused else set()
@@ -148,7 +149,7 @@ class Relay:
         self._table.rewind()
 
     async def _survey(self) -> None:
-        """Count the table, and notice ready rows that reads have passed: those that were locked, edited or restored."""
+        """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
         while True:
             started, before, survey = time.monotonic(), self.progress.survey, None
             with suppress(Exception):  # The relay reports outages, and must outlive them.

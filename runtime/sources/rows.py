@@ -18,7 +18,7 @@ _UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
 
 
 def command_of(row: Row) -> Command:
-    """Raises :class:`CommandInvalid`."""
+    """Convert a row. Raises :class:`CommandInvalid`."""
     if row.payload is None:
         raise CommandInvalid(f"the payload is too large; the limit is {PAYLOAD_BYTES_MAX} bytes")
     try:

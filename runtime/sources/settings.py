@@ -115,7 +115,7 @@ def read_sources(document: Document) -> dict[str, SourceSettings]:
 
 @contextmanager
 def as_source(name: str) -> Iterator[None]:
-    """Make errors of the code shared with resources name the source."""
+    """Reword errors from the code shared with resources, so that they say "source"."""
     try:
         yield
     except FencepostError as error:

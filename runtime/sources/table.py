@@ -148,7 +148,7 @@ class Table(Protocol):
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
 
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
-        """Raise the fence, and clear the errors of rows that were refused for lack of one of ``effects``."""
+        """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown."""
 
     async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
         """The next ready rows in id order, and whether there may be more.
@@ -161,7 +161,7 @@ class Table(Protocol):
         """Make the next read start at the first row."""
 
     async def settle(self, done: Sequence[Row], refused: Sequence[tuple[Row, str]]) -> set[int]:
-        """Delete rows and store errors, except where a row is locked or has changed. Returns the affected ids."""
+        """Delete rows and store errors, skipping rows that are locked or have changed. Returns the affected ids."""
 
     async def wait(self, empty_reads: int) -> None:
         """Pause until it is worth reading again, after this many consecutive empty reads."""

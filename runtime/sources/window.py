@@ -1,10 +1,11 @@
 """Limits a relay's unfinished commands, so that a backlog waits in the table and not in every node's memory.
 
-A lane that is stuck keeps its share of the resource's window. So in the second half of the window a lane starts with a
-small limit, which grows when it finishes commands, as in TCP's slow start.
+Each resource has a window of unfinished commands, and a stuck lane keeps its share of it. A few stuck lanes could
+therefore fill the window and block all others. To prevent that, once the window is half full, each lane starts with a
+small limit that grows as the lane finishes commands, as in TCP's slow start.
 
-The log does not record which commands came from a source. So a new relay counts the unfinished commands that it finds
-as its own, as far as a source could have submitted them. Otherwise each leader would add a full window.
+The log does not record which commands came from a source. So a new relay counts as its own all unfinished commands that
+a source could have submitted. Otherwise each new leader would add a full window.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ LANE_COMMANDS_MAX = 2000
 LANE_COMMANDS_FIRST = 8
 RESOURCE_COMMANDS_MAX = 20_000
 COMMAND_BYTES = 4096
-"""A command counts once more for each of these in its payload."""
+"""A command's weight in the window is 1, plus 1 for each this many bytes of payload."""
 _GROWTH = 16
 _PATIENCE_S = 0.25
 _REFILL_S = 3.0
 
 
 class Window:
-    """Its keys are resources and the :func:`~.table.scope` of lanes."""
+    """Tracks the load by key. A key is a resource name, or the :func:`~.table.qualified` name of a lane."""
 
     def __init__(
         self,
@@ -50,7 +51,8 @@ class Window:
         for resource in {row.resource for row in rows}.difference(self._commands):
             self._inherit(resource, await self._pending(resource))
         fitting, full = self._fit(rows)
-        # Skipping a paused backlog costs a scan of it, so a resource that is merely busy gets a moment.
+        # Pausing is costly, because later reads must scan past the paused rows. So first wait briefly for a busy
+        # resource to finish commands.
         for pause_s in (0, *[_PATIENCE_S / 5] * 5):
             if not full:
                 break
@@ -100,7 +102,7 @@ class Window:
             self._load[lane] += weight
 
     async def resume(self) -> bool:
-        """Resume what has finished half of its commands. Returns whether there was any."""
+        """Resume the lanes and resources whose load has halved since their pause. Returns whether any was resumed."""
         now = time.monotonic()
         if not self.paused or now < self._counted_at + _PATIENCE_S:
             return False

@@ -1,4 +1,4 @@
-"""A worker's side of the protocol: checks a call, runs the function that it names, and words the reply."""
+"""A worker's side of the protocol: checks a call, runs the function that it names, and builds the reply."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _LOG = get_logger("fencepost.worker")
 
 
 class _Refused(Exception):
-    """The call reaches no function."""
+    """The call was rejected before any handler ran."""
 
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
@@ -107,7 +107,7 @@ class CallHandler:
             described = {name: EffectDescription(each.timeout_ns / 1e9) for name, each in effects.items()}
             return Reply(outcome="done", effects=described)
         if runner is None:
-            # Not "missing" for a claim: that would say that the resource has no claim hook.
+            # For a claim, "missing" would wrongly say that the resource has no claim hook.
             outcome = "not_attempted" if call.action == "claim" else "missing"
             return Reply(outcome=outcome, error=f"the service has no resource {call.resource!r}")
         leader = Leader(call.cluster_id, FencingToken(int(call.token.incarnation), int(call.token.term)), call.holder)

@@ -22,7 +22,7 @@ from ..embedding.outbox import Outbox
 from .app import Worker
 
 KEEP_ALIVE_S = 620
-"""Longer than common balancers keep an idle connection. A call that crosses a close has an unknown outcome."""
+"""Longer than common load balancers keep an idle connection: a call that races a close has an unknown outcome."""
 CONNECTIONS_EXPECTED = 2048
 
 _LOG = get_logger("fencepost.worker")
