@@ -45,7 +45,7 @@ from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome,
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.runtime.config_file import load
 from fencepost.runtime.logs import configure_logging
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 from fencepost.runtime.process import settle_process, without_collections
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.snapshots.store import FileSnapshotStore
@@ -174,7 +174,7 @@ async def serve(path: Path) -> None:
     """Be one node, as ``fencepost serve`` is, and say what happens to its snapshots. Ends with its input."""
     before = resident_bytes()
     began = time.monotonic()
-    node = ComposedNode(load(path), while_loading=without_collections)
+    node = Server(load(path), while_loading=without_collections)
     settle_process()
     await node.start()
     loop, keeper = node.loop, node.loop.snapshots

@@ -150,7 +150,7 @@ class Settings:
         )
 
 
-class AssembledNode:
+class WiredNode:
     """A node recovered from its data directory and wired, but not started. Raises the storage errors of recovery."""
 
     def __init__(self, ports: Ports, settings: Settings) -> None:
@@ -272,7 +272,7 @@ class AssembledNode:
             )
         check_log_follows(directory.snapshots_path, snapshot, recovered)
         _LOG.info(
-            "log recovered",
+            "log_recovered",
             last_index=recovered.last_index,
             in_memory=len(recovered.entries),
             term=recovered.hard_state.term,
@@ -397,6 +397,6 @@ class AssembledNode:
         """Begin a planned stop: refuse new work, finish running effects, hand over leadership. Each step is bounded."""
         self.service.stop_admitting()
         if not await self.effects.drain(DRAIN_TIMEOUT_S):
-            _LOG.warning("effects still under way at the end of the drain", seconds=DRAIN_TIMEOUT_S)
+            _LOG.warning("drain_timed_out", seconds=DRAIN_TIMEOUT_S)
         if self.raft.configuration.voters != (self.identity.node_id,):
             await self.handover.hand_over(HAND_OVER_TIMEOUT_S)

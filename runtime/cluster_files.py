@@ -12,7 +12,7 @@ from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.principal import ADMIN_ROLES, PEER
 from ..raft.settings import parse_address
 from ..transport.address import host_of, is_wildcard
-from .tls import TlsSettings
+from .config import TlsSettings
 
 CLIENT_PORT_OFFSET = 100
 HTTP_PORT_OFFSET = 200

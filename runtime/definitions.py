@@ -14,7 +14,7 @@ from ..resources.common.registration import Finding, ResourceSettings
 from ..resources.registry import calling
 from .config import NodeConfiguration
 from .config_file import invalid
-from .parts import Parts
+from .parts import Extensions
 from .sources.coordinator import Source
 
 
@@ -27,20 +27,20 @@ def make_resources(configuration: NodeConfiguration, environment: Mapping[str, s
     return made
 
 
-def checked_on_end(configuration: NodeConfiguration, parts: Parts) -> OnEndByEffect:
+def checked_on_end(configuration: NodeConfiguration, extensions: Extensions) -> OnEndByEffect:
     """The ``on_end`` definitions of the file and of the program. Raises :class:`ConfigurationError`."""
-    on_end, problems = _on_end(configuration, parts)
+    on_end, problems = _on_end(configuration, extensions)
     if problems:
         raise invalid(configuration.source, problems)
     return on_end
 
 
-def _on_end(configuration: NodeConfiguration, parts: Parts) -> tuple[OnEndByEffect, list[str]]:
+def _on_end(configuration: NodeConfiguration, extensions: Extensions) -> tuple[OnEndByEffect, list[str]]:
     configured = configuration.resources
     on_end = {(name, effect): each for name in configured for effect, each in configured[name].on_end.items()}
-    on_end.update(parts.on_end)
+    on_end.update(extensions.on_end)
     effects = {name: set(each.effects) for name, each in configured.items()}
-    effects |= {name: set(each.effects) for name, each in parts.resources.items()}
+    effects |= {name: set(each.effects) for name, each in extensions.resources.items()}
     return on_end, list(on_end_problems(on_end, effects))
 
 
@@ -67,7 +67,7 @@ class Findings:
 def check_definitions(configuration: NodeConfiguration, *, strict: bool = False) -> tuple[list[str], list[str]]:
     """Problems and warnings. With ``strict``, whatever keeps a resource from working here is a problem."""
     found = examine(configuration)
-    return _on_end(configuration, Parts())[1] + (found.errors if strict else found.problems), found.warnings
+    return _on_end(configuration, Extensions())[1] + (found.errors if strict else found.problems), found.warnings
 
 
 def examine(configuration: NodeConfiguration) -> Findings:

@@ -38,7 +38,7 @@ def configure_logging(level: str, *, colored: bool, server: bool = False) -> Non
         sys.stderr.write(render(level, fields))
 
     if server and sys.stderr is sys.__stderr__:
-        _writer = BackgroundWriter(2, lambda count: render("warning", {"event": "log lines dropped", "lines": count}))
+        _writer = BackgroundWriter(2, lambda count: render("warning", {"event": "log_lines_dropped", "lines": count}))
         sys.stderr = io.TextIOWrapper(_writer, "utf-8", "backslashreplace", line_buffering=True)
         atexit.register(_writer.drain, EXIT_WAIT_S)
         # Not a root handler, which would disable logging.basicConfig() in a user's module.

@@ -29,10 +29,11 @@ from ..transport.listener import ClientListener
 from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
-from .assembly import AssembledNode, Ports, Settings
+from .assembly import Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
+from .configured_node import ConfiguredNode
 from .definitions import checked_on_end, make_resources, make_sources
-from .parts import Parts
+from .parts import Extensions
 from .reload import Reloader
 from .sources.coordinator import Source
 from .tls import client_hosts, load_tls, plain_warnings, tls_status
@@ -42,7 +43,7 @@ _LOG = get_logger("fencepost")
 CLOSE_TIMEOUT_S = 2.0
 
 
-class ComposedNode(AssembledNode):
+class Server(ConfiguredNode):
     """The node that a configuration describes, as ``fencepost node`` and an embedding program run it."""
 
     transport: PeerTransport
@@ -51,7 +52,7 @@ class ComposedNode(AssembledNode):
         self,
         configuration: NodeConfiguration,
         *,
-        parts: Parts | None = None,
+        extensions: Extensions | None = None,
         while_loading: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self.configuration = configuration
@@ -59,11 +60,11 @@ class ComposedNode(AssembledNode):
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
-        parts = self._parts = parts or Parts()
-        settings = _settings(configuration, parts)
-        platform = self._platform = parts.platform
+        extensions = self._extensions = extensions or Extensions()
+        settings = _settings(configuration, extensions)
+        platform = self._platform = extensions.platform
         event_loop = asyncio.get_running_loop()
-        self.reloader = Reloader(self, parts)
+        self.reloader = Reloader(self, extensions)
         sources = make_sources(configuration, os.environ)
         directory = DataDirectory.open(
             configuration.node.data_dir,
@@ -83,15 +84,15 @@ class ComposedNode(AssembledNode):
             runner=lambda name: platform.runner(event_loop, f"fencepost-{name}"),
             log_writer=platform.log_writer,
             runtime=lambda: (
-                parts.runtime(event_loop, self._close_resources) if platform.threads else LocalRuntime(event_loop)
+                extensions.runtime(event_loop, self._close_resources) if platform.threads else LocalRuntime(event_loop)
             ),
-            resources=lambda: {**make_resources(configuration, os.environ), **parts.resources},
+            resources=lambda: {**make_resources(configuration, os.environ), **extensions.resources},
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
             configuration_status=self.reloader.status,
             configuration_checks=self.reloader.readiness,
             handlers=(self.reloader,),
-            machine=PlainLog() if parts.machine is None else parts.machine,
+            machine=PlainLog() if extensions.machine is None else extensions.machine,
             while_loading=while_loading,
         )
         try:
@@ -100,11 +101,11 @@ class ComposedNode(AssembledNode):
                 self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
                 self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
                 self.gate.on_change = self.tls.recheck
-            self.gateway = None
+            self.http_port = None
             if configuration.node.http:
                 from .http.app import NodePort  # Only a node with an HTTP address loads the HTTP libraries.
 
-                self.gateway = NodePort(self)
+                self.http_port = NodePort(self)
             self._listener = ClientListener(
                 configuration.node.client,
                 self.service,
@@ -136,21 +137,19 @@ class ComposedNode(AssembledNode):
     def apply(
         self, configuration: NodeConfiguration, resources: Mapping[str, Resource], sources: Mapping[str, Source]
     ) -> None:
-        """Run with another configuration. ``resources`` and ``sources`` are the new and changed ones."""
         before, self.configuration = self.configuration, configuration
         # A program may override the retry policy of single effects of a configured resource.
-        policies = dict(self._parts.retry_policies)
+        policies = dict(self._extensions.retry_policies)
         for name in resources.keys() & policies.keys():
             policies[name] = replace(retry_policy(configuration.resources[name]), by_effect=policies[name].by_effect)
-        self._parts = replace(self._parts, retry_policies=policies)
+        self._extensions = replace(self._extensions, retry_policies=policies)
         self.reconfigure(
-            _settings(configuration, self._parts),
+            _settings(configuration, self._extensions),
             {**dict.fromkeys(name for name in before.resources if name not in configuration.resources), **resources},
             {**dict.fromkeys(name for name in before.sources if name not in configuration.sources), **sources},
         )
 
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
-        """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
         node = self.configuration.node
         credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of)
         return Client(
@@ -164,33 +163,33 @@ class ComposedNode(AssembledNode):
 
     async def start(self) -> None:
         for warning in plain_warnings(self.configuration):
-            _LOG.warning(warning)
+            _LOG.warning("plain_connections_exposed", reason=warning)
         await self.reloader.start()
         if self.tls is not None:
             self.tls.start()
         await self.transport.start()
         await self._listener.start()
-        if self.gateway is not None:
-            await self.gateway.start()
+        if self.http_port is not None:
+            await self.http_port.start()
         self.loop.start()
         _LOG.info(
-            "node started",
+            "node_started",
             node=self.directory.node_id,
             peer=self.configuration.node.peer,
             client=self._listener.address,
-            http="" if self.gateway is None else self.gateway.address,
+            http="" if self.http_port is None else self.http_port.address,
             created=self.directory.created,
         )
         if not self.loop.raft.configuration.members:
             address = self.identity.peer_address or dialable(self.configuration.node.peer, "THIS-HOST:0")
             command = f"fencepost member add {self.directory.node_id} {address}"
-            _LOG.info("waits to be added to its cluster", next_step=command)
+            _LOG.info("waiting_to_join", next_step=command)
 
     async def close(self) -> None:
         """Stop the Raft loop first, then connections, then effects, and the disk last. Each step has a timeout."""
         self.loop.stop()
         for close in (
-            *(() if self.gateway is None else (self.gateway.close,)),
+            *(() if self.http_port is None else (self.http_port.close,)),
             *self.closers,
             self.reloader.close,
             self._listener.close,
@@ -220,12 +219,12 @@ async def _bounded(what: str, closing: Any) -> None:
         async with asyncio.timeout(CLOSE_TIMEOUT_S):
             await closing
     except TimeoutError:
-        _LOG.warning("close took too long and was left", part=what, seconds=CLOSE_TIMEOUT_S)
+        _LOG.warning("close_timed_out", part=what, seconds=CLOSE_TIMEOUT_S)
     except Exception:  # One part that cannot close must not keep the others from closing.
-        _LOG.exception("close failed", part=what)
+        _LOG.exception("close_failed", part=what)
 
 
-def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
+def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Settings:
     election_timeout = configuration.raft.election_timeout_ns
     options = Options(
         election_timeout=election_timeout,
@@ -241,7 +240,7 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         window_entries=configuration.storage.window,
         window_bytes=configuration.storage.window_payload_bytes,
         chunk_bytes=configuration.snapshots.chunk_bytes,
-        lease_reads=parts.lease_reads,
+        lease_reads=extensions.lease_reads,
     )
     retry, activation, dispatch = {}, {}, {}
     for name, each in configuration.resources.items():
@@ -261,15 +260,15 @@ def _settings(configuration: NodeConfiguration, parts: Parts) -> Settings:
         peer_address=dialable(configuration.node.advertise or configuration.node.peer),
         client_address=configuration.node.client,
         peers=configuration.peers,
-        retry_policies={**retry, **parts.retry_policies},
-        activation_policies={**activation, **parts.activation_policies},
-        dispatch_policies={**dispatch, **parts.dispatch_policies},
+        retry_policies={**retry, **extensions.retry_policies},
+        activation_policies={**activation, **extensions.activation_policies},
+        dispatch_policies={**dispatch, **extensions.dispatch_policies},
         retention=Retention(configuration.outbox.retention_ns, configuration.outbox.retention_count),
-        on_end=checked_on_end(configuration, parts),
+        on_end=checked_on_end(configuration, extensions),
         segment_bytes=configuration.storage.segment_bytes,
         low_bytes=configuration.storage.low_bytes,
         snapshots_kept=configuration.snapshots.kept,
         initial_level=configuration.cluster.initial_level,
         log_commands=Lines(configuration.node.log_commands),
-        definitions_digest=definitions_digest(configuration, parts.definitions),
+        definitions_digest=definitions_digest(configuration, extensions.definitions),
     )

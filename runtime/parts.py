@@ -41,7 +41,7 @@ class Platform:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Parts:
+class Extensions:
     """A program's additions to a node. Its resources and policies are merged with the configured ones."""
 
     machine: Machine | None = None

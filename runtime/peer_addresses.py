@@ -56,15 +56,18 @@ class PeerAddresses(LoopObserver):
         members = set(configuration.members) - {node_id}
         if members and members != set(self._configured):
             _LOG.warning(
-                "[peers] differs from the cluster's membership; using the membership",
+                "peers_differ_from_membership",
+                reason="[peers] differs from the cluster's membership; using the membership",
                 file=sorted(self._configured),
                 cluster=sorted(members),
             )
         if wildcards := sorted(node for node, address in self._configured.items() if is_wildcard(address)):
-            _LOG.warning("[peers] has a wildcard address, which reaches only this machine", nodes=wildcards)
+            _LOG.warning(
+                "peer_address_is_wildcard", reason="a wildcard in [peers] reaches only this machine", nodes=wildcards
+            )
         unknown = sorted(members - set(self.current()))
         if unknown:
-            _LOG.warning("no address is known for some members, so they have to dial this node", nodes=unknown)
+            _LOG.warning("member_address_unknown", reason="these members have to dial this node", nodes=unknown)
 
     def follow(self) -> None:
         """Dial the current members and refuse the removed ones."""

@@ -18,8 +18,8 @@ from ..raft.effects.runtime import ThreadRuntime
 from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
 from .logs import set_log_level
-from .node import ComposedNode
-from .parts import Parts
+from .node import Server
+from .parts import Extensions
 from .systemd import Notifier
 
 
@@ -33,13 +33,13 @@ async def run_node(
     ConfigurationError or StorageError if the node cannot start.
     """
     loop = asyncio.get_running_loop()
-    node: ComposedNode
+    node: Server
     # Install this before recovery, which may be slow. The callback cannot run until the node exists.
     loop.add_signal_handler(signal.SIGHUP, lambda: node.reloader.request())
     _provide_descriptors(configuration)
     # Run effects on the same kind of event loop, because loop overhead dominates the cost of a resource call.
-    parts = Parts(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
-    node = ComposedNode(configuration, parts=parts, while_loading=without_collections)
+    extensions = Extensions(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
+    node = Server(configuration, extensions=extensions, while_loading=without_collections)
     node.reloader.on_change = _reconfigure_process
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

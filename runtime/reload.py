@@ -10,7 +10,7 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from ..raft.api.method import Reply, serves
 from ..raft.api.reload import Reloaded, ReloadNode
@@ -22,12 +22,10 @@ from ..resources.common.secret_files import POLL_S, file_contents, secret_files
 from .config import NodeConfiguration, definitions_digest
 from .config_changes import applicable, only, parts_of
 from .config_file import load
+from .configured_node import ConfiguredNode
 from .definitions import Findings, checked_on_end, examine, make_resources, make_sources
-from .parts import Parts
+from .parts import Extensions
 from .sources.coordinator import Source
-
-if TYPE_CHECKING:
-    from .node import ComposedNode
 
 T = TypeVar("T")
 Secrets = dict[str, tuple[str, ...]]
@@ -60,9 +58,9 @@ class Change:
 class Reloader:
     """Create it before the node's adapters, so that a secret that changes in between is noticed."""
 
-    def __init__(self, node: ComposedNode, parts: Parts) -> None:
+    def __init__(self, node: ConfiguredNode, extensions: Extensions) -> None:
         self._node = node
-        self._parts = parts
+        self._extensions = extensions
         self._secrets = _read_secrets(node.configuration)
         self._lock = asyncio.Lock()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -134,7 +132,7 @@ class Reloader:
                 draining=[],
                 needs_restart=change.needs_restart,
                 warnings=change.warnings,
-                definitions_digest=definitions_digest(change.configuration, self._parts.definitions),
+                definitions_digest=definitions_digest(change.configuration, self._extensions.definitions),
             )
             if dry_run:
                 return result
@@ -158,7 +156,7 @@ class Reloader:
         if not running.source.name:
             raise ConfigurationError("this node was configured by its program, and has no file")
         wanted, needs_restart = applicable(running, load(running.source, overrides=running.overrides))
-        if twice := sorted((wanted.resources.keys() - running.resources.keys()) & self._parts.resources.keys()):
+        if twice := sorted((wanted.resources.keys() - running.resources.keys()) & self._extensions.resources.keys()):
             raise ConfigurationError(f"the resources {twice} are also defined by the program")
         before, secrets = parts_of(running), _read_secrets(wanted)
         renewed = [
@@ -166,7 +164,7 @@ class Reloader:
             for part, each in sorted(parts_of(wanted).items())
             if each != before.get(part) or secrets.get(part) != self._secrets.get(part)
         ]
-        checked_on_end(wanted, self._parts)
+        checked_on_end(wanted, self._extensions)
         findings = examine(only(wanted, renewed))
         if findings.errors:
             raise ConfigurationError("its definitions cannot be used", tried=findings.errors)
@@ -254,7 +252,7 @@ class Reloader:
         return task
 
     async def _blocking(self, work: Callable[[], T]) -> T:
-        return await asyncio.to_thread(work) if self._parts.platform.threads else work()
+        return await asyncio.to_thread(work) if self._extensions.platform.threads else work()
 
 
 def _read_secrets(configuration: NodeConfiguration) -> Secrets:

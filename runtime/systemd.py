@@ -55,5 +55,5 @@ class Notifier:
             self._socket.sendto(message, socket.MSG_DONTWAIT, self._address)
         except OSError as error:
             if not self._warned:
-                _LOG.warning("cannot notify systemd", error=str(error))
+                _LOG.warning("systemd_notify_failed", error=str(error))
             self._warned = True

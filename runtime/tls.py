@@ -1,43 +1,16 @@
-"""The ``[tls]`` section of a node's configuration, and what the node reports about it."""
+"""Loads the certificates that a node's configuration names, and reports the state of TLS."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..raft.settings import BOOL, PATH, choice, setting
 from ..transport.address import dialable, host_of, is_loopback
+from .config import NodeConfiguration
 
 if TYPE_CHECKING:
     from ..transport.tls.node import NodeTls
-    from .config import NodeConfiguration
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TlsSettings:
-    """TLS for all ports of a node. The files are PEM, and are reloaded when they change."""
-
-    ca: Path | str = setting("ca", PATH, "trusted authorities; with cert and key, turns on TLS", default="")
-    cert: Path | str = setting("cert", PATH, "this node's certificate, followed by any intermediates", default="")
-    key: Path | str = setting("key", PATH, "its unencrypted private key", default="")
-    min_version: str = setting("min_version", choice("1.2", "1.3"), "oldest TLS version accepted", default="1.3")
-    allow_plain: bool = setting(
-        "allow_plain", BOOL, "also trust plain connections, while a cluster moves to TLS", default=False
-    )
-
-    @property
-    def enabled(self) -> bool:
-        """Whether any TLS setting is given."""
-        return self != TlsSettings()
-
-    def problem(self) -> str:
-        """Why these settings cannot work, or an empty string. The files are not read."""
-        if self.min_version not in ("1.2", "1.3"):
-            return 'min_version must be "1.2" or "1.3"'
-        missing = [key for key in ("ca", "cert", "key") if not getattr(self, key)]
-        return f"TLS needs ca, cert and key; missing: {', '.join(missing)}" if self.enabled and missing else ""
 
 
 def load_tls(configuration: NodeConfiguration) -> NodeTls | None:

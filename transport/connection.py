@@ -128,7 +128,7 @@ class FramedConnection(asyncio.Protocol):
             if not self.over.done():
                 self.over.set_result(None)
 
-    def shaken_hands(self) -> None:
+    def allow_full_frames(self) -> None:
         """Allow full-size frames."""
         self._decoder.limit = BODY_BYTES_MAX
 

@@ -47,7 +47,7 @@ def provide_descriptors(*, connections: int, for_resources: int) -> None:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (min(wanted, _finite(hard)), hard))
     if open_files_limit() < needed:
         _LOG.warning(
-            "the limit on open files is too low for the configured connections",
+            "open_files_limit_too_low",
             limit=open_files_limit(),
             needed=needed,
             next_step="raise the hard limit (ulimit -Hn, LimitNOFILE)",

@@ -38,7 +38,7 @@ class OutgoingConnection(FramedConnection):
         except FencepostError as error:
             self.invalid(error)
         else:
-            self.shaken_hands()
+            self.allow_full_frames()
             self.ready.set_result(None)
 
     def invalid(self, error: FencepostError) -> None:

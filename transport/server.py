@@ -80,7 +80,7 @@ class AcceptedConnection(FramedConnection):
             if self._layer is not None:
                 self._layer.authenticated()
             self._server.admitted(self)
-            self.shaken_hands()
+            self.allow_full_frames()
             self.write(encode_welcome(welcome))
 
     def refuse(self, error: FencepostError) -> None:

@@ -260,7 +260,7 @@ class Cluster(Generic[M]):
 
     def _leads(self, name: str) -> bool:
         node = self.nodes[name]
-        if not node._begun.watch.leadership().leads:
+        if not node._started.watch.leadership().leads:
             return False
         voters = node.status.voters
         return 2 * sum(each in self.nodes and self._network.connected(name, each) for each in voters) > len(voters)

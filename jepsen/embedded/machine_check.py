@@ -19,7 +19,7 @@ from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import ConfigurationError
 from ...runtime.embedding.admission import check_methods
 from ...runtime.embedding.codec import Codec, checked, codecs_of
-from ...runtime.embedding.envelope import Envelope, Status, decode_verdict, encode_envelope
+from ...runtime.embedding.envelope import Envelope, Status, decode_result, encode_envelope
 from ...runtime.embedding.machine import EmbeddedMachine, StateMachine
 from .machine_state import Flat, difference, flatten
 
@@ -122,7 +122,7 @@ class _Run:
         data = encode_envelope(Envelope("", None, self._script.encoded[self.position]))
         self.position += 1
         try:
-            verdict = decode_verdict(self.adapter.apply(Entry(self.position, 1, EntryKind.EMBEDDED, 0, data)))
+            verdict = decode_result(self.adapter.apply(Entry(self.position, 1, EntryKind.EMBEDDED, 0, data)))
             if verdict.status == Status.APPLIED:
                 return flatten(self._results.decode(verdict.result), "result")
         except Exception as error:

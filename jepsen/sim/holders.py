@@ -13,7 +13,7 @@ from ...raft.core.errors import FencepostError, NoEndpoint
 from ...transport.backoff import SystemRandomness
 from ...transport.client.api import TTL_S
 from ...transport.client.holder import Campaign
-from ...transport.client.lease import terms_of
+from ...transport.client.lease import lease_options
 from ...transport.client.session import Session
 from .clock import SimClock
 from .node import CLUSTER_ID, SimNode
@@ -99,7 +99,7 @@ class HolderProcess:
         return self.process.loop.create_task(work)
 
     def lead(self, scope: str, ttl_s: float = TTL_S, timeout_s: float | None = None) -> Campaign:
-        return Campaign(lambda: self.session, terms_of(scope, ttl_s, None, self.name, timeout_s), 30.0)
+        return Campaign(lambda: self.session, lease_options(scope, ttl_s, None, self.name, timeout_s), 30.0)
 
     def latency_ns(self) -> int:
         return self.random.randint(200_000, 1_000_000)

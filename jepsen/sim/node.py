@@ -13,7 +13,7 @@ from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
-from ...runtime.assembly import AssembledNode, Ports, Settings
+from ...runtime.assembly import Ports, Settings, WiredNode
 from ...storage.directory.identity import DataDirectory
 from .clock import SimClock
 from .disk_workers import DiskWorker, LogWriter, SimRunner
@@ -43,7 +43,7 @@ def node_at(address: str) -> str:
     return address.removeprefix("client-of-")
 
 
-class SimNode(AssembledNode):
+class SimNode(WiredNode):
     """One process from start to exit. Raises the same errors as a real node on a disk that it cannot recover."""
 
     clock: SimClock

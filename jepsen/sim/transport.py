@@ -1,4 +1,4 @@
-"""``ports.Transport`` over simulated links, with the real handshake checks (:class:`Acquaintances`).
+"""``ports.Transport`` over simulated links, with the real handshake checks (:class:`PeerIdentities`).
 
 As in the real transport, a node sends on the connection it dialled, or on the incoming one if it does not dial that
 peer.
@@ -13,7 +13,7 @@ from ...raft.core.errors import AcknowledgedLost, FencepostError
 from ...raft.core.messages import Message
 from ...raft.node.loop import RaftLoop
 from ...storage.directory.identity import DataDirectory
-from ...transport.peers.identities import Acquaintances
+from ...transport.peers.identities import PeerIdentities
 from ...transport.peers.link import LinkStatus
 from ...transport.peers.network import Sighting
 from ...transport.wire.codec import Hello, Welcome
@@ -38,9 +38,7 @@ class SimTransport:
         self._network = network
         self._carry = network.carry
         self._local = local
-        self._acquaintances = Acquaintances(
-            local, directory.known_instances(), directory.remember_instance, handler.fail
-        )
+        self._identities = PeerIdentities(local, directory.known_instances(), directory.remember_instance, handler.fail)
         self._turned_away: dict[str, AcknowledgedLost] = {}
         self._links: dict[str, Link] = {}
         self._client_addresses = {self.name: local.client_address}
@@ -56,11 +54,11 @@ class SimTransport:
     def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: object = None) -> None:
         """Dial exactly these nodes, by name, and reject ``retired`` ones."""
         dialling = self._network.dialling
-        acquaintances = self._acquaintances
+        identities = self._identities
         names = [name for name in addresses if name != self.name]
         gone = [name for name in self._links if name not in names]
-        acquaintances.peers = names
-        acquaintances.retired = frozenset(retired or ())
+        identities.peers = names
+        identities.retired = frozenset(retired or ())
         for name in gone:
             dialling.hang_up(self._links.pop(name), self)
         for name in names:
@@ -95,7 +93,7 @@ class SimTransport:
 
     def greeted(self, hello: Hello) -> Welcome:
         """Raises if the dialling peer is rejected."""
-        self._acquaintances.greeted(hello)
+        self._identities.check_hello(hello)
         error = self._turned_away.pop(hello.node_id, None)
         if error is not None:
             raise error
@@ -104,7 +102,7 @@ class SimTransport:
 
     def welcomed(self, peer: str, welcome: Welcome) -> None:
         """Raises if the accepting peer is rejected."""
-        self._acquaintances.welcomed(peer, welcome)
+        self._identities.check_welcome(peer, welcome)
         self._client_addresses[peer] = welcome.client_address
 
     def told(self, error: FencepostError) -> None:

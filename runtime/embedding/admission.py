@@ -49,7 +49,7 @@ def check_methods(machine: object) -> None:
         )
     needed = ("snapshot",) if isinstance(machine, PreparingMachine) else ("snapshot", "restore")
     if missing := [method for method in needed if not usable(method)]:
-        _LOG.warning("state machine will fail when a snapshot is due", machine=name, missing_or_async=missing)
+        _LOG.warning("state_machine_cannot_snapshot", machine=name, missing_or_async=missing)
 
 
 def acquire(machine: object) -> MachineUse:
@@ -88,6 +88,6 @@ def _reset(machine: Any, initial: list[bytes] | None) -> bool:
         else:
             machine.restore(list(initial))
     except Exception as error:
-        _LOG.warning("state machine cannot restore its initial snapshot", exc_info=error)
+        _LOG.warning("state_machine_reset_failed", exc_info=error)
         return False
     return _snapshot(machine) == initial

@@ -13,14 +13,14 @@ from starlette.types import Receive, Scope, Send
 from ...raft.core.errors import FencepostError, TransportError
 from ..http.app import NodeApp
 from ..http.operations import error_answer
-from .life import Life
-from .loops import Home, on_loop
+from .life import RunningNode
+from .loops import OwnerLoop, on_loop
 
 
 class MountedApp:
     """Executes each request on the node's loop, and its input and output on the server's."""
 
-    def __init__(self, state: Callable[[], tuple[Life | None, Home | None]], *, trust_all: bool) -> None:
+    def __init__(self, state: Callable[[], tuple[RunningNode | None, OwnerLoop | None]], *, trust_all: bool) -> None:
         self._state = state
         self._trust_all = trust_all
         self._app: NodeApp | None = None
@@ -28,7 +28,7 @@ class MountedApp:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
-        (life, home), server = self._state(), asyncio.get_running_loop()
+        (running, owner_loop), server = self._state(), asyncio.get_running_loop()
 
         def on_server(function: Callable[..., Any]) -> Callable[..., Any]:
             async def call(*arguments: Any) -> Any:
@@ -37,17 +37,17 @@ class MountedApp:
             return lambda *arguments: on_loop(server, call(*arguments))
 
         try:
-            if life is None or home is None:
+            if running is None or owner_loop is None:
                 raise TransportError("the node was not started", next_step="async with Node(...) as node")
-            await home.run(self._serve(life, scope, on_server(receive), on_server(send)))
+            await owner_loop.run(self._serve(running, scope, on_server(receive), on_server(send)))
         except FencepostError as error:
             await error_answer(TransportError(error.message, next_step=error.next_step))(scope, receive, send)
 
-    async def _serve(self, life: Life, scope: Scope, receive: Receive, send: Send) -> None:
-        if life.composed.loop.stopped:
+    async def _serve(self, running: RunningNode, scope: Scope, receive: Receive, send: Send) -> None:
+        if running.server.loop.stopped:
             raise TransportError("the node has stopped")
         if self._app is None:
-            self._app = NodeApp(life.composed, trust_all=self._trust_all)
-            life.composed.closers.append(self._app.close)
+            self._app = NodeApp(running.server, trust_all=self._trust_all)
+            running.server.closers.append(self._app.close)
         with suppress(ClientDisconnect):
             await self._app(scope, receive, send)

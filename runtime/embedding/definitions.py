@@ -98,7 +98,7 @@ def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:
 
 
 def runnable(function: Callable[..., Any], *, threads: bool) -> Callable[..., Any]:
-    """``function`` as a resource is to call it. Without ``threads``, a plain function runs on the event loop."""
+    """Adapt ``function`` for a resource. Without ``threads``, a synchronous function runs on the event loop."""
     if threads:
         return function
 

@@ -20,7 +20,7 @@ from ...raft.core.errors import ConfigurationError, TransportError
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
-_VERDICT_HEAD = bytes((FORMAT_VERSION,))
+_RESULT_HEAD = bytes((FORMAT_VERSION,))
 
 
 class Retention(NamedTuple):
@@ -68,7 +68,7 @@ class Status(IntEnum):
     """Applied, but the result is unavailable."""
 
 
-class Verdict(NamedTuple):
+class ApplyResult(NamedTuple):
     """The outcome of applying a proposal."""
 
     status: int
@@ -82,7 +82,7 @@ class Verdict(NamedTuple):
 
 _encoder = msgspec.msgpack.Encoder()
 _envelopes = msgspec.msgpack.Decoder(Envelope)
-_verdicts = msgspec.msgpack.Decoder(Verdict)
+_results = msgspec.msgpack.Decoder(ApplyResult)
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
@@ -99,15 +99,15 @@ def decode_envelope(data: bytes) -> Envelope | None:
         return None
 
 
-def encode_verdict(verdict: Verdict) -> bytes:
-    return _VERDICT_HEAD + _encoder.encode(verdict)
+def encode_result(applied: ApplyResult) -> bytes:
+    return _RESULT_HEAD + _encoder.encode(applied)
 
 
-def decode_verdict(data: bytes) -> Verdict:
+def decode_result(data: bytes) -> ApplyResult:
     """Raises :class:`TransportError` if the responding node has another format or no state machine."""
-    if data[:1] != _VERDICT_HEAD:
+    if data[:1] != _RESULT_HEAD:
         raise TransportError("the node that answered has no compatible embedded state machine")
     try:
-        return _verdicts.decode(memoryview(data)[1:])
+        return _results.decode(memoryview(data)[1:])
     except msgspec.DecodeError as error:
         raise TransportError(f"cannot decode the response: {error}") from error

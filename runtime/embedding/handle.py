@@ -13,7 +13,7 @@ from ...raft.values import equal_but_for_set_order, suggested
 from .effects import Effect
 from .loops import on_loop
 from .submitting import Submissions
-from .timeouts import either
+from .timeouts import optional_seconds
 from .values import Committed
 
 R = TypeVar("R")
@@ -72,7 +72,7 @@ class Handle(Generic[R]):
         :meth:`committed`.
         """
         await self.committed()
-        answer = await self._submitter.submit(self._command, Wait.DONE, either(timeout_s, timeout))
+        answer = await self._submitter.submit(self._command, Wait.DONE, optional_seconds(timeout_s, timeout))
         if answer.code:
             raise CommandFailed(
                 f"operation {self.operation_id} is {answer.state}: {answer.detail}",

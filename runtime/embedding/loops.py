@@ -22,7 +22,7 @@ async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T])
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
 
 
-class Home:
+class OwnerLoop:
     """The loop and process that a node was started on."""
 
     def __init__(self) -> None:
@@ -39,21 +39,21 @@ class Home:
         return work if self._loop is asyncio.get_running_loop() else on_loop(self._loop, work)
 
 
-def at_home(method: F) -> F:
+def on_owner_loop(method: F) -> F:
     """Execute an async method on the loop ``self._owner_loop``, or on the current loop if that is None."""
 
     @functools.wraps(method)
     async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         work = method(self, *args, **kwargs)
-        return await (work if self._home is None else self._home.run(work))
+        return await (work if self._owner_loop is None else self._owner_loop.run(work))
 
     return cast(F, call)
 
 
-def iterates_at_home(method: F) -> F:
-    """:func:`at_home` for each step of an async generator."""
+def iterates_on_owner_loop(method: F) -> F:
+    """:func:`on_owner_loop` for each step of an async generator."""
 
-    @at_home
+    @on_owner_loop
     async def step(self: Any, source: AsyncGenerator[Any, None]) -> Any:
         return await anext(source, None)
 

@@ -24,7 +24,7 @@ from ...raft.node.apply.plain_log import PlainLog
 from ...raft.outbox.codec import Command, check_command
 from .codec import Codec
 from .dedupe import Ids, Remembered
-from .envelope import Envelope, Status, Verdict, decode_envelope, encode_verdict
+from .envelope import ApplyResult, Envelope, Status, decode_envelope, encode_result
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -116,31 +116,31 @@ class EmbeddedMachine(Generic[C, R]):
             raise CommandInvalid(f"the state machine cannot decode the command: {_text(error)}") from error
 
     def apply(self, entry: Entry) -> bytes:
-        """Return the encoded :class:`Verdict`. If the machine or codec raises, the ids are unchanged."""
+        """Return the encoded :class:`ApplyResult`. If the machine or codec raises, the ids are unchanged."""
         if not self._tracked_from:
             self._tracked_from = entry.index
         envelope = decode_envelope(entry.data)
         if envelope is None or entry.index in self._skipped:
             detail = "not proposed by an embedded node" if envelope is None else "listed in skip_entries"
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)
-            return encode_verdict(Verdict(Status.INVALID, entry.index, entry.term, False, b"", detail))
+            return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
         operation_id = envelope.operation_id
         if not operation_id or envelope.retention is None:
             status, result, detail = self._apply(entry, envelope)
-            return encode_verdict(Verdict(status, entry.index, entry.term, False, result, detail))
+            return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
         digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
         known = self.ids.find(operation_id)
         if known is not None:
             self._unapplied.append(entry.index)
-            return encode_verdict(_repeat_verdict(known, digest))
+            return encode_result(_result_of_repeat(known, digest))
         if self.ids.is_expired(operation_id):
             self._unapplied.append(entry.index)
             detail = f"operation id {operation_id!r} has expired: it may have been applied before"
-            return encode_verdict(Verdict(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
+            return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
         status, result, detail = self._apply(entry, envelope)
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
         self.ids.remember(record, envelope.retention)
-        return encode_verdict(Verdict(status, entry.index, entry.term, False, result, detail))
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
 
     def _apply(self, entry: Entry, envelope: Envelope) -> tuple[int, bytes, str]:
         try:
@@ -263,11 +263,11 @@ def _text(error: Exception) -> str:
     return str(error)[:1000].encode(errors="backslashreplace").decode()
 
 
-def _repeat_verdict(known: Remembered, digest: bytes) -> Verdict:
+def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:
     if known.digest == digest:
-        return Verdict(known.status, known.index, known.term, True, known.result, known.detail)
+        return ApplyResult(known.status, known.index, known.term, True, known.result, known.detail)
     detail = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"
-    return Verdict(Status.REUSED, known.index, known.term, False, b"", detail)
+    return ApplyResult(Status.REUSED, known.index, known.term, False, b"", detail)
 
 
 def _parts(records: list[Remembered]) -> Iterator[bytes]:

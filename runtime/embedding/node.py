@@ -18,18 +18,18 @@ from ...raft.times import Duration, seconds
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign
-from ..parts import Parts, Platform
+from ..parts import Extensions, Platform
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
 from .envelope import Envelope, Retention, checked_retention, encode_envelope
 from .following import follow
-from .life import Life
-from .loops import Home, at_home, iterates_at_home
+from .life import RunningNode
+from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
 from .settings import NodeSettings, configuration_of
 from .submitting import check_id
-from .timeouts import either
+from .timeouts import optional_seconds
 from .values import Applied, Leadership, LogEntry, NodeStatus
 
 C = TypeVar("C")
@@ -106,8 +106,8 @@ class Node(Generic[C, R]):
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # One of them is set.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Likewise.
             self._machine = EmbeddedMachine(machine, self._commands, self._results, skip_entries)
-        self._life: Life | None = None
-        self._home: Home | None = None
+        self._running_node: RunningNode | None = None
+        self._owner_loop: OwnerLoop | None = None
         self._user_machine = machine
         self._use: MachineUse | None = None
         self._platform = Platform()
@@ -116,22 +116,22 @@ class Node(Generic[C, R]):
 
     async def __aenter__(self) -> Node[C, R]:
         """Open the log and start the node. Raises :class:`ConfigurationError` or :class:`StorageError`."""
-        if self._life is not None:
+        if self._running_node is not None:
             raise ConfigurationError(
                 "a node can only be entered once", next_step="create a new Node with the same data_dir"
             )
         outbox = self._outbox
-        parts = Parts(machine=self._machine, lease_reads=self._lease_reads, platform=self._platform)
+        extensions = Extensions(machine=self._machine, lease_reads=self._lease_reads, platform=self._platform)
         if outbox is not None:
-            parts = outbox._add_to(parts, self._configuration)
+            extensions = outbox._add_to(extensions, self._configuration)
         if self._user_machine is not None:
             self._use = acquire(self._user_machine)
-        self._home = Home()
+        self._owner_loop = OwnerLoop()
         try:
-            life = self._life = Life(self._configuration, parts, timeout_s=TIMEOUT_S)
+            running = self._running_node = RunningNode(self._configuration, extensions, timeout_s=TIMEOUT_S)
             if outbox is not None:
-                outbox._bind(life.submissions)
-            await life.start()
+                outbox._bind(running.submissions)
+            await running.start()
         except BaseException:
             await self.close(hand_over=False)
             raise
@@ -142,50 +142,50 @@ class Node(Generic[C, R]):
     ) -> None:
         await self.close()
         if error is None:
-            self._begun.raise_if_failed()
+            self._started.raise_if_failed()
 
-    @at_home
+    @on_owner_loop
     async def close(self, *, hand_over: bool = True) -> None:
         """Stop the node, as leaving ``async with`` does. Idempotent, and bounded by timeouts of a few seconds.
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
         election timeout. Pending calls fail with an error that says whether they may have taken effect.
         """
-        life = self._life
+        running = self._running_node
         use, self._use = self._use, None
         try:
-            if life is not None:
-                await life.close(hand_over=hand_over)
+            if running is not None:
+                await running.close(hand_over=hand_over)
         finally:
-            if life is not None and self._outbox is not None:
-                self._outbox._release(life.submissions)
+            if running is not None and self._outbox is not None:
+                self._outbox._release(running.submissions)
             if use is not None and self._machine is not None:
                 # An apply that raised is not counted, but may have changed the state.
-                use.release(changed=self._machine.applied > 0 or (life is not None and life.failure is not None))
+                use.release(changed=self._machine.applied > 0 or (running is not None and running.failure is not None))
 
-    @at_home
+    @on_owner_loop
     async def stopped(self) -> None:
         """Wait until the node is closed or removed from its cluster (``status.removed``), or raise its failure."""
-        life = self._begun
-        while not life.watch.ended and not life.watch.removed:
-            await life.watch.leadership_changed()
-        life.raise_if_failed()
+        running = self._started
+        while not running.watch.ended and not running.watch.removed:
+            await running.watch.leadership_changed()
+        running.raise_if_failed()
 
     @property
-    def _begun(self) -> Life:
-        if self._life is None:
+    def _started(self) -> RunningNode:
+        if self._running_node is None:
             raise ConfigurationError("the node was not started", next_step="async with Node(...) as node")
-        return self._life
+        return self._running_node
 
     @property
-    def _alive(self) -> Life:
-        life = self._begun
-        life.check()
-        return life
+    def _running(self) -> RunningNode:
+        running = self._started
+        running.check()
+        return running
 
     # -- commands -----------------------------------------------------------------------------------
 
-    @at_home
+    @on_owner_loop
     async def propose(
         self,
         command: C,
@@ -203,17 +203,17 @@ class Node(Generic[C, R]):
         :class:`NoLeader`, :class:`Busy` or :class:`LeadershipLost` (not applied, safe to retry);
         :class:`OutcomeUnknown`; :class:`ResultLost`; or the error that stopped the node.
         """
-        life = self._alive
+        running = self._running
         if self._machine is None:
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
         operation_id = check_id(id)
         data = checked(self._commands, command, "command")
         envelope = Envelope(operation_id, self._retention if operation_id else None, data)
-        return await life.submissions.propose(
-            encode_envelope(envelope), operation_id, self._results, either(timeout_s, timeout)
+        return await running.submissions.propose(
+            encode_envelope(envelope), operation_id, self._results, optional_seconds(timeout_s, timeout)
         )
 
-    @at_home
+    @on_owner_loop
     async def read(
         self,
         query: Callable[[], T],
@@ -230,23 +230,23 @@ class Node(Generic[C, R]):
 
         Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
         """
-        life = self._alive
+        running = self._running
         if consistency not in _CONSISTENCIES:
             raise ConfigurationError(
                 f"unknown consistency {consistency!r}", next_step="one of: " + ", ".join(Consistency)
             )
-        given_s = either(timeout_s, timeout)
+        given_s = optional_seconds(timeout_s, timeout)
         within_s = TIMEOUT_S if given_s is None else given_s
         why = "no answer"
         try:
             async with asyncio.timeout(within_s) as limit:
                 while True:
                     try:
-                        return await life.composed.service.reads.ask(query, Consistency(consistency))
+                        return await running.server.service.reads.ask(query, Consistency(consistency))
                     except NotLeader as error:
                         why = error.message
-                    life.check()
-                    await life.watch.leadership_changed(within_s=READ_PAUSE_S)
+                    running.check()
+                    await running.watch.leadership_changed(within_s=READ_PAUSE_S)
         except TimeoutError as error:
             if not limit.expired():
                 raise  # Raised by the query itself.
@@ -262,7 +262,7 @@ class Node(Generic[C, R]):
 
         ``entries(index + 1)`` continues exactly from there. ``query`` must return a copy, since the state moves on.
         """
-        applier = self._alive.composed.loop.applier
+        applier = self._running.server.loop.applier
         return await self.read(lambda: (query(), applier.last_applied), consistency=consistency, timeout_s=timeout_s)
 
     def lead(
@@ -275,100 +275,104 @@ class Node(Generic[C, R]):
         timeout_s: Duration | None = None,
     ) -> Campaign:
         """As :meth:`Client.lead`, on any node. ``holder`` defaults to the node id. The scope is lost if it stops."""
-        client, holder = self._alive.submissions.client, holder or self._configuration.node.id
+        client, holder = self._running.submissions.client, holder or self._configuration.node.id
         return client.lead(
-            scope, ttl_s=seconds(ttl_s), margin_s=either(margin_s), holder=holder, timeout_s=either(timeout_s)
+            scope,
+            ttl_s=seconds(ttl_s),
+            margin_s=optional_seconds(margin_s),
+            holder=holder,
+            timeout_s=optional_seconds(timeout_s),
         )
 
-    @at_home
+    @on_owner_loop
     async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
         """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state may take any time."""
         await self.read(lambda: None)  # Waits through an election.
-        return await save_from_node(self._alive.connection.ask, path, overwrite)
+        return await save_from_node(self._running.connection.ask, path, overwrite)
 
     # -- members ------------------------------------------------------------------------------------
 
-    @at_home
+    @on_owner_loop
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
         """As :meth:`Client.members`. This and the methods that change members work on any node."""
-        return await self._alive.submissions.client.members(timeout_s=timeout_s)
+        return await self._running.submissions.client.members(timeout_s=timeout_s)
 
-    @at_home
+    @on_owner_loop
     async def add_member(
         self, node: str, address: str, *, learner: bool = False, timeout_s: Duration | None = None
     ) -> Membership:
         """As :meth:`Client.add_member`. Start the new node with ``join=True`` first."""
-        return await self._alive.submissions.client.add_member(node, address, learner=learner, timeout_s=timeout_s)
+        return await self._running.submissions.client.add_member(node, address, learner=learner, timeout_s=timeout_s)
 
-    @at_home
+    @on_owner_loop
     async def promote_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
         """As :meth:`Client.promote_member`."""
-        return await self._alive.submissions.client.promote_member(node, timeout_s=timeout_s)
+        return await self._running.submissions.client.promote_member(node, timeout_s=timeout_s)
 
-    @at_home
+    @on_owner_loop
     async def remove_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
         """As :meth:`Client.remove_member`. It may be this node. On the removed node, :meth:`stopped` returns."""
-        life = self._alive
+        running = self._running
         try:
-            return await life.submissions.client.remove_member(node, timeout_s=timeout_s)
+            return await running.submissions.client.remove_member(node, timeout_s=timeout_s)
         except OutcomeUnknown:
             # A program closes its node once the node is removed, which may be before the leader's reply arrives.
-            committed = life.composed.raft.committed_configuration()
+            committed = running.server.raft.committed_configuration()
             if node not in committed.retired:
                 raise
             return Membership.of(committed)
 
     # -- observation --------------------------------------------------------------------------------
 
-    @iterates_at_home
+    @iterates_on_owner_loop
     async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C], None]:
         """Yield the commands that the state machine applied, from log index ``start``, until the node closes.
 
         Repeated and refused proposals are left out. Raises :class:`NotFound` if the entries have been compacted;
         :meth:`read_with_index` then gives a state to continue from.
         """
-        life = self._alive
-        async for entry in follow(life.composed.loop, life.watch, life.connection, self._machine, start):
+        running = self._running
+        async for entry in follow(running.server.loop, running.watch, running.connection, self._machine, start):
             yield entry
-        life.raise_if_failed()
+        running.raise_if_failed()
 
-    @iterates_at_home
+    @iterates_on_owner_loop
     async def leadership(self) -> AsyncGenerator[Leadership, None]:
         """Yield the current leadership and each change, until the node stops.
 
         A slow consumer may miss a change, but can detect that by comparing terms.
         """
-        life = self._alive
+        running = self._running
         previous: Leadership | None = None
         while True:
-            now = life.watch.leadership()
+            now = running.watch.leadership()
             if now != previous:
                 previous = now
                 yield now
-            elif life.watch.ended:
+            elif running.watch.ended:
                 break
             else:
-                await life.watch.leadership_changed()
-        life.raise_if_failed()
+                await running.watch.leadership_changed()
+        running.raise_if_failed()
 
-    @at_home
+    @on_owner_loop
     async def wait_for_leader(self) -> Leadership:
         """Wait until a leader is known and, if it is this node, has applied all committed entries."""
-        life = self._alive
-        while not life.watch.ended:
-            now = life.watch.leadership()
+        running = self._running
+        while not running.watch.ended:
+            now = running.watch.leadership()
             if now.leads or now.leader not in ("", self._configuration.node.id):
                 return now
-            await life.watch.leadership_changed()
-        raise life.failure or TransportError("the node was closed")
+            await running.watch.leadership_changed()
+        raise running.failure or TransportError("the node was closed")
 
-    @at_home
+    @on_owner_loop
     async def transfer_leadership(self, target: str = "") -> str:
         """Transfer leadership to ``target``, by default the most up-to-date voter, and return the new leader's id.
 
         Raises :class:`NotLeader`, :class:`TransferRefused` or :class:`OutcomeUnknown`.
         """
-        return (await self._alive.connection.ask(TransferLeader(target))).leader
+        return (await self._running.connection.ask(TransferLeader(target))).leader
 
     led = wait_for_leader
     hand_over = transfer_leadership
@@ -381,15 +385,15 @@ class Node(Generic[C, R]):
         """
         from .asgi import MountedApp  # Loads the HTTP libraries.
 
-        return MountedApp(lambda: (self._life, self._home), trust_all=insecure)
+        return MountedApp(lambda: (self._running_node, self._owner_loop), trust_all=insecure)
 
     @property
     def status(self) -> NodeStatus:
         """This node's current view of itself and the cluster."""
-        life = self._begun
-        loop, stopped = life.composed.loop, life.composed.loop.stopped
+        running = self._started
+        loop, stopped = running.server.loop, running.server.loop.stopped
         raft = loop.raft
-        described = life.composed.effects.status()
+        described = running.server.effects.status()
         age_ns = loop.stale_read_age_ns()
         return NodeStatus(
             node_id=raft.node_id,
@@ -402,7 +406,7 @@ class Node(Generic[C, R]):
             voters=raft.configuration.voters,
             learners=raft.configuration.learners,
             resources={name: str(each["activation"]) for name, each in described.items()},
-            ready=all(check.ok for check in life.composed.readiness(described).values()),
-            incarnation=life.composed.directory.incarnation,
-            removed=life.watch.removed,
+            ready=all(check.ok for check in running.server.readiness(described).values()),
+            incarnation=running.server.directory.incarnation,
+            removed=running.watch.removed,
         )

@@ -30,14 +30,14 @@ from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.command import id_text
 from ..config import NodeConfiguration, retry_policy
 from ..operation_ids import new_operation_id
-from ..parts import Parts
+from ..parts import Extensions
 from .definitions import Attached, ResourceFactory, Retry, dispatch_policy, python_effect, runnable
 from .effects import Definer, Effect, result_type_of
 from .handle import Handle
-from .loops import Home, at_home
+from .loops import OwnerLoop, on_owner_loop
 from .runtimes import HandlerLoop, runtime_on
 from .submitting import Submissions
-from .timeouts import either
+from .timeouts import optional_seconds
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -64,7 +64,7 @@ class Outbox:
         self._concurrency: dict[str, int] = {}
         self._threads = True
         self._submitter: Submissions | None = None
-        self._home: Home | None = None
+        self._owner_loop: OwnerLoop | None = None
 
     # -- resources ----------------------------------------------------------------------------------
 
@@ -220,7 +220,7 @@ class Outbox:
                 result_type_of(function, name),
                 function=function,
                 retry=None if retry is None else retry.policy(),
-                timeout_s=either(timeout_s, timeout),
+                timeout_s=optional_seconds(timeout_s, timeout),
                 query=query,
                 on_end=on_end,
             )
@@ -321,7 +321,7 @@ class Outbox:
 
     # -- submitting ---------------------------------------------------------------------------------
 
-    @at_home
+    @on_owner_loop
     async def submit(
         self,
         effect: Effect[P, R],
@@ -366,22 +366,22 @@ class Outbox:
 
     # -- controls -----------------------------------------------------------------------------------
 
-    @at_home
+    @on_owner_loop
     async def pause(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
         """As :meth:`Client.pause`, from any node."""
         return await self._running.client.pause(resource, note=note, timeout_s=timeout_s)
 
-    @at_home
+    @on_owner_loop
     async def resume(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
         """As :meth:`Client.resume`, from any node."""
         return await self._running.client.resume(resource, note=note, timeout_s=timeout_s)
 
-    @at_home
+    @on_owner_loop
     async def retry(self, id: str | UUID, *, note: str = "", timeout_s: Duration | None = None) -> dict[str, Any]:
         """As :meth:`Client.retry`, from any node."""
         return await self._running.client.retry(id, note=note, timeout_s=timeout_s)
 
-    @at_home
+    @on_owner_loop
     async def health(self, *, timeout_s: Duration | None = None) -> dict[str, Health]:
         """The health of each resource, as the leader sees it. Raises :class:`NoLeader`."""
         status = await self._running.client.status(timeout_s=timeout_s)
@@ -422,20 +422,20 @@ class Outbox:
         if self._submitter is not None:
             raise ConfigurationError("the outbox belongs to another node", next_step="create one for each node")
         self._submitter = submitter
-        self._home = Home()
+        self._owner_loop = OwnerLoop()
 
     def _release(self, submitter: Submissions) -> None:
         """Allow another node to bind this outbox."""
         if self._submitter is submitter:
-            self._submitter = self._home = None
+            self._submitter = self._owner_loop = None
 
-    def _add_to(self, parts: Parts, configuration: NodeConfiguration) -> Parts:
+    def _add_to(self, extensions: Extensions, configuration: NodeConfiguration) -> Extensions:
         """Add the resources and their policies to a starting node. Raises :class:`ConfigurationError`."""
         if twice := sorted(set(self._attached) & set(configuration.resources)):
             raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
-        self._threads = parts.platform.threads
+        self._threads = extensions.platform.threads
         return replace(
-            parts,
+            extensions,
             resources=self._resources(configuration.cluster.id),
             retry_policies=self._retry_policies(configuration),
             activation_policies={name: each.activation_policy() for name, each in self._attached.items()},

@@ -24,9 +24,9 @@ from ..config import (
     RaftConfiguration,
     SnapshotsConfiguration,
     StorageConfiguration,
+    TlsSettings,
 )
 from ..config_file import load, problems_of
-from ..tls import TlsSettings
 
 _LOG = get_logger("fencepost.embedding")
 

@@ -29,11 +29,11 @@ from ...raft.ports import Answer, AnswerStatus, Wait
 from ...transport.client.api import Client
 from ...transport.client.command import id_text
 from ...transport.client.uncertainty import after_unknown
-from ..node import ComposedNode
+from ..node import Server
 from .codec import Codec
 from .connection import LocalConnection
-from .envelope import Status, decode_verdict
-from .loops import Home, at_home
+from .envelope import Status, decode_result
+from .loops import OwnerLoop, on_owner_loop
 from .values import Applied
 
 _LOG = get_logger("fencepost.embedding")
@@ -47,21 +47,21 @@ PAUSE_S = 0.05
 class Submissions:
     def __init__(
         self,
-        composed: ComposedNode,
+        server: Server,
         connection: LocalConnection,
         loop: asyncio.AbstractEventLoop,
         *,
         timeout_s: float,
     ) -> None:
-        self._raft = composed.loop.raft
-        self.clock, self.entropy = composed.clock, composed.directory.entropy
+        self._raft = server.loop.raft
+        self.clock, self.entropy = server.clock, server.directory.entropy
         self._connection = connection
         self._loop = loop
-        self._home = Home()
+        self._owner_loop = OwnerLoop()
         self._timeout_s = timeout_s
         self._tasks: set[asyncio.Task[Answer]] = set()
         self._ended: FencepostError | None = None
-        self._client = composed.client()
+        self._client = server.client()
 
     @property
     def client(self) -> Client:
@@ -92,14 +92,14 @@ class Submissions:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             # The handle raises it too, but may have been dropped.
-            _LOG.info("submission ended without an answer", error=str(error))
+            _LOG.info("submission_failed", error=str(error))
 
-    @at_home
+    @on_owner_loop
     async def stored_payload(self, operation_id: str) -> bytes:
         found = await self._client.call("command.get", {"id": operation_id}, leader=True, timeout_s=self._timeout_s)
         return str(found["payload"]).encode()
 
-    @at_home
+    @on_owner_loop
     async def submit(self, command: Command, wait: Wait, timeout_s: float | None) -> Answer:
         data = encode(command)
         tries = _Tries(
@@ -190,18 +190,18 @@ def check_id(operation_id: str | UUID | None) -> str:
 
 def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
     """Decode the response to a proposal. Raises the errors listed by :meth:`Node.propose`."""
-    verdict = decode_verdict(answer.result)
-    where = f"at index {verdict.index}"
-    if verdict.status == Status.REUSED:
-        raise OperationIdReused(verdict.detail)
-    if verdict.status == Status.EXPIRED:
-        raise OperationIdExpired(verdict.detail)
-    if verdict.status == Status.INVALID:
-        raise CommandInvalid(verdict.detail)
-    if verdict.status == Status.RESULT_LOST:
-        raise ResultLost(f"applied {where}, but {verdict.detail}")
+    applied = decode_result(answer.result)
+    where = f"at index {applied.index}"
+    if applied.status == Status.REUSED:
+        raise OperationIdReused(applied.detail)
+    if applied.status == Status.EXPIRED:
+        raise OperationIdExpired(applied.detail)
+    if applied.status == Status.INVALID:
+        raise CommandInvalid(applied.detail)
+    if applied.status == Status.RESULT_LOST:
+        raise ResultLost(f"applied {where}, but {applied.detail}")
     try:
-        result = results.decode(verdict.result)
+        result = results.decode(applied.result)
     except Exception as error:  # A custom codec may raise anything.
         raise ResultLost(f"applied {where}, but its result cannot be decoded: {error}") from error
-    return Applied(result, verdict.index, verdict.term, verdict.replayed)
+    return Applied(result, applied.index, applied.term, applied.replayed)

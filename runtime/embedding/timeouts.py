@@ -5,7 +5,7 @@ from __future__ import annotations
 from ...raft.times import Duration, seconds
 
 
-def either(timeout_s: Duration | None, timeout: Duration | None = None) -> float | None:
+def optional_seconds(timeout_s: Duration | None, timeout: Duration | None = None) -> float | None:
     """The seconds given under the argument's current or older name, if any."""
     if timeout is None:
         return None if timeout_s is None else seconds(timeout_s)

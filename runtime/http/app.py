@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.exposition import generate_latest
@@ -13,17 +13,18 @@ from starlette.types import Message, Receive, Scope, Send
 from ...raft.core.errors import Busy, FencepostError, NotFound
 from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http.port import HttpPort
-from ...transport.http.probes import Gateway
+from ...transport.http.probes import Probes
+from ..configured_node import ConfiguredNode
 from . import cluster, commands, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .metrics import scrape
 from .operations import (
     BODY_BYTES_MAX,
-    Call,
+    ApiRequest,
     Json,
-    Operation,
     Refusal,
+    Route,
     decode_query,
     error_answer,
     path_prefix,
@@ -31,18 +32,15 @@ from .operations import (
 )
 from .pacing import Pacer
 from .prepared import PreparedSubmission
-from .view import ComposedView
+from .view import ProbeView
 
-if TYPE_CHECKING:
-    from ..node import ComposedNode
-
-OPERATIONS = (*commands.OPERATIONS, *resources.OPERATIONS, *cluster.OPERATIONS, *scopes.OPERATIONS)
-_ROUTES = {
+ROUTES = (*commands.ROUTES, *resources.ROUTES, *cluster.ROUTES, *scopes.ROUTES)
+_ROUTES_BY_PATH = {
     path: (
         compile_path(path.replace("}", ":path}"))[0],
-        {each.method: each for each in OPERATIONS if each.path == path},
+        {each.method: each for each in ROUTES if each.path == path},
     )
-    for path in (operation.path for operation in OPERATIONS)
+    for path in (route.path for route in ROUTES)
 }
 """Ids and names may contain slashes."""
 
@@ -50,11 +48,11 @@ _ROUTES = {
 class NodeApp:
     """Runs on the node's loop. With ``trust_all``, callers without a credential have every right."""
 
-    def __init__(self, node: ComposedNode, *, trust_all: bool = False) -> None:
+    def __init__(self, node: ConfiguredNode, *, trust_all: bool = False) -> None:
         self._node = node
         self._backend = Backend(node)
         self._callers = Callers(self._backend, trust_all=trust_all)
-        self._probes = Gateway(ComposedView(node))
+        self._probes = Probes(ProbeView(node))
         self._scraping = Pacer(0.05)
         self._scraped = HttpAnswer(503)
         self.close = self._backend.close
@@ -88,13 +86,13 @@ class NodeApp:
             raise Busy(f"this node is answering {REQUESTS_MAX} HTTP requests", next_step="send fewer, or use /v1/batch")
         if CONNECTION in scope:
             scope[CONNECTION].trust()
-        operation, named = _route(scope, path)
-        query = decode_query(scope["query_string"], operation.query)
-        data = await read_body(self._backend, operation, headers, receive) if operation.method == "POST" else b""
-        call = Call(self._backend, session, operation, scope, headers, named, query, data)
-        if operation is commands.SUBMIT and CONNECTION in scope and b"content-encoding" not in headers:
+        route, named = _route(scope, path)
+        query = decode_query(scope["query_string"], route.query)
+        data = await read_body(self._backend, route, headers, receive) if route.method == "POST" else b""
+        call = ApiRequest(self._backend, session, route, scope, headers, named, query, data)
+        if route is commands.SUBMIT and CONNECTION in scope and b"content-encoding" not in headers:
             scope[CONNECTION].prepare(PreparedSubmission(call, scope[CONNECTION]))
-        return await operation.handler(call)
+        return await route.handler(call)
 
     async def _other(self, path: str, scope: Scope, headers: dict[bytes, bytes]) -> HttpAnswer:
         if scope["method"] not in ("GET", "HEAD"):
@@ -138,17 +136,17 @@ class NodeApp:
         await send(message)
 
 
-def _route(scope: Scope, path: str) -> tuple[Operation, dict[str, str]]:
+def _route(scope: Scope, path: str) -> tuple[Route, dict[str, str]]:
     """The route and its path parameters. Starlette's router cannot tell x/cancel from the id x%2Fcancel."""
     method = "GET" if scope["method"] == "HEAD" else scope["method"]
-    for template, (pattern, operations) in _ROUTES.items():
+    for template, (pattern, routes) in _ROUTES_BY_PATH.items():
         if found := pattern.fullmatch(path):
             named = found.groupdict()
             if named and "}/" in template and b"%2f" in (scope.get("raw_path") or b"").rpartition(b"/")[2].lower():
                 continue
-            if method not in operations:
-                raise _wrong_method(scope["method"], set(operations))
-            return operations[method], named
+            if method not in routes:
+                raise _wrong_method(scope["method"], set(routes))
+            return routes[method], named
     raise NotFound("no such route", next_step="see /openapi.json")
 
 
@@ -161,13 +159,13 @@ def _wrong_method(method: str, allowed: set[str]) -> Refusal:
 
 @lru_cache(maxsize=4)
 def _document(prefix: str) -> HttpAnswer:
-    return json_answer({**openapi.document(OPERATIONS), "servers": [{"url": prefix or "/"}]})
+    return json_answer({**openapi.document(ROUTES), "servers": [{"url": prefix or "/"}]})
 
 
 class NodePort(HttpPort):
     """The port ``node.http``."""
 
-    def __init__(self, node: ComposedNode) -> None:
+    def __init__(self, node: ConfiguredNode) -> None:
         self._app = NodeApp(node)
         super().__init__(
             node.configuration.node.http, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, tls=node.tls

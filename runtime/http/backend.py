@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ...raft.api.method import TIMEOUT_S, Consistency, Query, R, Request, to_wire
 from ...raft.core.errors import (
@@ -31,11 +31,9 @@ from ...raft.principal import Certificate, Principal
 from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown
 from ...transport.wire.codec import ErrorBody, error_of
+from ..configured_node import ConfiguredNode
 from .pacing import Pacer
 from .watching import Watchers
-
-if TYPE_CHECKING:
-    from ..node import ComposedNode
 
 REQUESTS_MAX = 288
 """API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
@@ -51,7 +49,7 @@ _GATHER_S = 0.002
 class Backend:
     """The state that one node's requests share. Used on the node's loop."""
 
-    def __init__(self, node: ComposedNode) -> None:
+    def __init__(self, node: ConfiguredNode) -> None:
         self.node = node
         self.parsing, self.parsing_large, self.reading = Pacer(0.5), Pacer(0.25), Pacer(0.25)
         # Confirmed reads run later, all in one turn of the loop, so their number is limited instead of their time.

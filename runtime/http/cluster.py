@@ -18,7 +18,7 @@ from ...raft.api.reload import Reloaded, ReloadNode
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CommandInvalid, FencepostError
 from .backend import Session
-from .operations import Call, Input, Operation, encode, error_answer
+from .operations import ApiRequest, Input, Route, encode, error_answer
 
 POLL_S = 0.25
 _POLLS_PER_KEEP_ALIVE = 12
@@ -66,7 +66,7 @@ class Reload(Input, frozen=True):
     dry_run: bool = False
 
 
-async def get_cluster(call: Call) -> Any:
+async def get_cluster(call: ApiRequest) -> Any:
     """Show the status of every member. Needs no leader."""
     own, others = await call.session.read_all(GetStatus())
     principal = call.session.principal
@@ -78,17 +78,17 @@ async def get_cluster(call: Call) -> Any:
     return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes)
 
 
-async def transfer_leader(call: Call) -> Any:
+async def transfer_leader(call: ApiRequest) -> Any:
     """Transfer leadership."""
     return await call.ask(TransferLeader)
 
 
-async def reload_node(call: Call) -> Any:
+async def reload_node(call: ApiRequest) -> Any:
     """Make the node that receives this request read its configuration again."""
     return await call.ask(ReloadNode)
 
 
-async def get_events(call: Call) -> Any:
+async def get_events(call: ApiRequest) -> Any:
     """Follow elections, activations and this node's own events, as server-sent events.
 
     With `Accept: application/json`, returns the recent events of all reachable nodes instead.
@@ -138,9 +138,9 @@ async def _new_events(session: Session, process: str, cursor: dict[str, int]) ->
 
 
 _RESUME = {"Last-Event-ID": "Resume after this event, on any node."}
-OPERATIONS = (
-    Operation("GET", "/v1/cluster", get_cluster, Cluster),
-    Operation("POST", "/v1/cluster/transfer", transfer_leader, Leader, body=Transfer),
-    Operation("POST", "/v1/node/reload", reload_node, Reloaded, body=Reload),
-    Operation("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),
+ROUTES = (
+    Route("GET", "/v1/cluster", get_cluster, Cluster),
+    Route("POST", "/v1/cluster/transfer", transfer_leader, Leader, body=Transfer),
+    Route("POST", "/v1/node/reload", reload_node, Reloaded, body=Reload),
+    Route("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),
 )

@@ -28,13 +28,13 @@ from ...transport.http.messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id
 from .operations import (
     LINES,
-    Call,
+    ApiRequest,
     Duration,
     Input,
     Json,
-    Operation,
     Problem,
     Refusal,
+    Route,
     decode,
     encode,
     error_answer,
@@ -147,7 +147,7 @@ class Resolution(Input, frozen=True):
     result: Any = UNSET
 
 
-async def submit_command(call: Call) -> Any:
+async def submit_command(call: ApiRequest) -> Any:
     """Submit a command.
 
     200 if it has finished, successfully or not, otherwise 202. A key that belongs to another command gives 422.
@@ -184,7 +184,7 @@ def key_of(header: bytes | None) -> str | None:
         raise CommandInvalid("the Idempotency-Key is not UTF-8") from None
 
 
-def trace_of(call: Call) -> dict[str, str]:
+def trace_of(call: ApiRequest) -> dict[str, str]:
     """An invalid trace context is ignored, as its standard asks."""
     if b"traceparent" not in call.headers:
         return {}
@@ -229,7 +229,7 @@ def _receipt(command: codec.Command, answer: Answer) -> Receipt:
     return Receipt(command.operation_id, state, index, term, replayed, stored_value(result), error or None)
 
 
-async def submit_batch(call: Call) -> StreamingResponse:
+async def submit_batch(call: ApiRequest) -> StreamingResponse:
     """Submit one command per line.
 
     Each line has its own `id`, or gets KEY-LINE from the Idempotency-Key. The response has one line for each, in order.
@@ -244,7 +244,7 @@ async def submit_batch(call: Call) -> StreamingResponse:
     return StreamingResponse(_batch(call, data, key, seconds(call.query.timeout)), media_type=LINES)
 
 
-async def _batch(call: Call, data: bytes, key: str | None, timeout_s: float) -> AsyncIterator[bytes]:
+async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: float) -> AsyncIterator[bytes]:
     stopped: FencepostError | None = None
     command_in = partial(command_of, None, call.query.generate_id, trace_of(call))
 
@@ -286,7 +286,7 @@ def _failed_line(number: int, error: FencepostError, **more: str) -> dict[str, A
     return {"line": number, "problem": Raw(error_answer(error, **more).body.rstrip())}
 
 
-async def list_commands(call: Call) -> Any:
+async def list_commands(call: ApiRequest) -> Any:
     """List commands."""
     query = call.query
     times = {"since_ns": _query_time_ns(query.since), "until_ns": _query_time_ns(query.until) or None}
@@ -306,7 +306,7 @@ def _query_time_ns(text: str | None) -> int:
         raise CommandInvalid(f"{text!r:.60} is not a time such as 2026-01-31T12:00:00Z") from None
 
 
-async def get_command(call: Call) -> Any:
+async def get_command(call: ApiRequest) -> Any:
     """Show a command with its history.
 
     With `wait`, the answer comes when the command has finished or is in doubt, or else after `timeout`.
@@ -318,7 +318,7 @@ async def get_command(call: Call) -> Any:
     return replace(command, payload=stored_value(command.payload.encode()))
 
 
-async def _get_when_done(call: Call) -> api.CommandDetail:
+async def _get_when_done(call: ApiRequest) -> api.CommandDetail:
     if CONNECTION in call.scope and (task := asyncio.current_task()):
         call.scope[CONNECTION].on_lost = task.cancel
     now = asyncio.get_running_loop().time
@@ -332,27 +332,27 @@ async def _get_when_done(call: Call) -> api.CommandDetail:
     return command
 
 
-async def cancel_command(call: Call) -> Any:
+async def cancel_command(call: ApiRequest) -> Any:
     """Cancel a command that has not finished."""
     return await call.ask(api.CancelCommand)
 
 
-async def retry_command(call: Call) -> Any:
+async def retry_command(call: ApiRequest) -> Any:
     """Skip the backoff of a command and of its resource."""
     return await call.ask(api.RetryCommand)
 
 
-async def redrive_command(call: Call) -> Any:
+async def redrive_command(call: ApiRequest) -> Any:
     """Retry a dead letter."""
     return await call.ask(api.RedriveCommand)
 
 
-async def discard_command(call: Call) -> Any:
+async def discard_command(call: ApiRequest) -> Any:
     """Discard a dead letter permanently."""
     return await call.ask(api.DiscardCommand)
 
 
-async def resolve_command(call: Call) -> Any:
+async def resolve_command(call: ApiRequest) -> Any:
     """Record the outcome of a command in doubt."""
     parameters = await call.parameters()
     if (result := parameters.pop("result")) not in (UNSET, None):
@@ -362,15 +362,15 @@ async def resolve_command(call: Call) -> Any:
 
 _KEY = {"Idempotency-Key": "The operation id. Required unless the command has an id, or generate_id is set."}
 _PREFIX = {"Idempotency-Key": "The prefix of the ids of lines that have none."}
-SUBMIT = Operation("POST", "/v1/commands", submit_command, Receipt, SubmitQuery, Submission, JSON, _KEY, (200, 202))
-OPERATIONS = (
+SUBMIT = Route("POST", "/v1/commands", submit_command, Receipt, SubmitQuery, Submission, JSON, _KEY, (200, 202))
+ROUTES = (
     SUBMIT,
-    Operation("GET", "/v1/commands", list_commands, CommandList, ListQuery),
-    Operation("POST", "/v1/batch", submit_batch, BatchLine, SubmitQuery, Submission, LINES, _PREFIX),
-    Operation("POST", "/v1/commands/{id}/cancel", cancel_command, api.Decision, body=Note),
-    Operation("POST", "/v1/commands/{id}/retry", retry_command, api.Decision, body=Note),
-    Operation("POST", "/v1/commands/{id}/redrive", redrive_command, api.Decision, body=Redrive),
-    Operation("POST", "/v1/commands/{id}/discard", discard_command, api.Decision, body=Note),
-    Operation("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),
-    Operation("GET", "/v1/commands/{id}", get_command, Command, GetQuery),
+    Route("GET", "/v1/commands", list_commands, CommandList, ListQuery),
+    Route("POST", "/v1/batch", submit_batch, BatchLine, SubmitQuery, Submission, LINES, _PREFIX),
+    Route("POST", "/v1/commands/{id}/cancel", cancel_command, api.Decision, body=Note),
+    Route("POST", "/v1/commands/{id}/retry", retry_command, api.Decision, body=Note),
+    Route("POST", "/v1/commands/{id}/redrive", redrive_command, api.Decision, body=Redrive),
+    Route("POST", "/v1/commands/{id}/discard", discard_command, api.Decision, body=Note),
+    Route("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),
+    Route("GET", "/v1/commands/{id}", get_command, Command, GetQuery),
 )

@@ -17,7 +17,7 @@ from ...raft.effects.activation import ActivationState
 from ...raft.measures import Seconds
 from ...raft.node.admission import UNDEFINED
 from ...raft.ports import FenceMode
-from ..assembly import VERSION, AssembledNode
+from ..assembly import VERSION, WiredNode
 from ..logs import dropped_lines
 
 ELSEWHERE = "(elsewhere)"
@@ -51,7 +51,7 @@ class _Scrape:
         return self._families
 
 
-def scrape(node: AssembledNode) -> tuple[bytes, str]:
+def scrape(node: WiredNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
     for section in (_node, _peers, _disk, _elections, _scopes, _commands, _resources, _sources, _effects):
@@ -60,7 +60,7 @@ def scrape(node: AssembledNode) -> tuple[bytes, str]:
     return generate_latest(registry), CONTENT_TYPE_LATEST
 
 
-def _node(out: _Scrape, node: AssembledNode) -> None:
+def _node(out: _Scrape, node: WiredNode) -> None:
     loop, raft = node.loop, node.raft
     out.gauge("info", "The identity of this node.").add(
         1,
@@ -92,7 +92,7 @@ def _node(out: _Scrape, node: AssembledNode) -> None:
     out.counter("log_lines_dropped", "Log lines dropped because stderr was not read in time.").add(dropped_lines())
 
 
-def _peers(out: _Scrape, node: AssembledNode) -> None:
+def _peers(out: _Scrape, node: WiredNode) -> None:
     connected = out.gauge("peer_connected", "1 while the node is connected to the peer.")
     for peer, link in node.transport.links().items():
         connected.add(link.connected, peer=peer)
@@ -111,7 +111,7 @@ def _peers(out: _Scrape, node: AssembledNode) -> None:
     out.gauge("cluster_time_ahead_seconds", "How far cluster time is ahead of the majority.").add(clocks["ahead_s"])
 
 
-def _disk(out: _Scrape, node: AssembledNode) -> None:
+def _disk(out: _Scrape, node: WiredNode) -> None:
     disk = node.disk_status()
     out.gauge("disk_free_bytes", "Free space on the log's disk at the last check.").add(disk["free_bytes"])
     out.gauge("disk_low", "1 while free space is below storage.low_space.").add(disk["low"])
@@ -121,7 +121,7 @@ def _disk(out: _Scrape, node: AssembledNode) -> None:
     out.counter("log_written_bytes", "Bytes written to the log.").add(disk["written_bytes"])
 
 
-def _elections(out: _Scrape, node: AssembledNode) -> None:
+def _elections(out: _Scrape, node: WiredNode) -> None:
     measures, elections = node.measures, node.machine.elections
     out.counter("campaigns", "Pre-votes started by this node.").add(measures.campaigns)
     out.counter("elections_begun", "Elections started by this node.").add(measures.elections_begun)
@@ -147,7 +147,7 @@ def _elections(out: _Scrape, node: AssembledNode) -> None:
     out.gauge("last_election_term", "The term of the last leader change.").add(last.token.term if last else 0)
 
 
-def _scopes(out: _Scrape, node: AssembledNode) -> None:
+def _scopes(out: _Scrape, node: WiredNode) -> None:
     keeper, state = node.leases, node.applier.coordination.state
     out.gauge("scopes_held", "Scopes that have a holder.").add(len(state.holders))
     out.gauge("scope_waiters", "Contenders queued for a scope.").add(state.waiters)
@@ -158,7 +158,7 @@ def _scopes(out: _Scrape, node: AssembledNode) -> None:
         events.add(count, event=event)
 
 
-def _commands(out: _Scrape, node: AssembledNode) -> None:
+def _commands(out: _Scrape, node: WiredNode) -> None:
     machine, measures, service, retention = node.machine, node.measures, node.service, node.machine.retention
 
     def label(resource: str) -> str:
@@ -209,7 +209,7 @@ def _health(out: _Scrape, subject: str, statuses: Mapping[str, Mapping[str, Any]
             errors.add(health["error_rate"], **{subject: name})
 
 
-def _resources(out: _Scrape, node: AssembledNode) -> None:
+def _resources(out: _Scrape, node: WiredNode) -> None:
     activation = out.gauge("resource_activation", "1 for the resource's activation state on this node.")
     guarantee = out.gauge("resource_guarantee", "1 for the resource's current guarantee.")
     modes = out.gauge("fence_mode", "1 for the mode that the resource applies to writes without a token.")
@@ -241,7 +241,7 @@ def _resources(out: _Scrape, node: AssembledNode) -> None:
         in_flight.add(status["in_flight"], resource=name)
 
 
-def _sources(out: _Scrape, node: AssembledNode) -> None:
+def _sources(out: _Scrape, node: WiredNode) -> None:
     families = {
         "relayed": out.counter("source_relayed", "Rows that this node has committed to the log."),
         "backlog": out.gauge("source_backlog_rows", "Rows in the outbox table, as the leader last counted."),
@@ -259,7 +259,7 @@ def _sources(out: _Scrape, node: AssembledNode) -> None:
                 family.add(status[key], source=name)
 
 
-def _effects(out: _Scrape, node: AssembledNode) -> None:
+def _effects(out: _Scrape, node: WiredNode) -> None:
     refusals = out.counter("stale_refusals", "Times a resource refused this node's token.")
     for name, count in node.effects.stale_refusals.items():
         refusals.add(count, resource=name)

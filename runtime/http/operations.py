@@ -91,12 +91,12 @@ class Json(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class Route:
     """One route. Requests are validated, and the OpenAPI document is generated, from the same types."""
 
     method: str
     path: str
-    handler: Callable[[Call], Awaitable[Any]]
+    handler: Callable[[ApiRequest], Awaitable[Any]]
     """Returns a struct, :class:`Json` or an ASGI response. Its name and docstring are published."""
     returns: Any
     query: type[Input] = Input
@@ -110,12 +110,12 @@ class Operation:
 
 
 @dataclass(slots=True)
-class Call:
+class ApiRequest:
     """One authenticated request."""
 
     backend: Backend
     session: Session
-    operation: Operation
+    route: Route
     scope: Scope
     headers: dict[bytes, bytes]
     path: dict[str, str]
@@ -131,7 +131,7 @@ class Call:
 
     async def parameters(self) -> dict[str, Any]:
         """The fields of the path, query and body, under their published names."""
-        body = await self.parse(lambda data: decode(data or b"{}", self.operation.body or Input), self.data)
+        body = await self.parse(lambda data: decode(data or b"{}", self.route.body or Input), self.data)
         found = dict[str, Any](self.path)
         for each in (self.query, body):
             found.update(zip(each.__struct_encode_fields__, msgspec.structs.astuple(each), strict=True))
@@ -152,7 +152,7 @@ def path_prefix(scope: Scope, headers: dict[bytes, bytes]) -> str:
     return mounted if f"{mounted}/".startswith(f"{prefix}/") else prefix + mounted
 
 
-async def read_body(backend: Backend, operation: Operation, headers: dict[bytes, bytes], receive: Receive) -> bytes:
+async def read_body(backend: Backend, route: Route, headers: dict[bytes, bytes], receive: Receive) -> bytes:
     parts, size, more = [], 0, True
     while more:
         message = await receive()
@@ -164,9 +164,9 @@ async def read_body(backend: Backend, operation: Operation, headers: dict[bytes,
             raise Refusal(413, "TOO_LARGE", f"the body is longer than {BODY_BYTES_MAX} bytes")
     # A browser sends these types to another origin only after a preflight, which is never granted.
     given = headers.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
-    if (size or given) and given not in _MEDIA_TYPES[operation.media_type]:
+    if (size or given) and given not in _MEDIA_TYPES[route.media_type]:
         hint = "send JSON lines to /v1/batch" if given in _MEDIA_TYPES[LINES] else "set that header"
-        raise Refusal(415, "USAGE", f"the Content-Type must be {operation.media_type}", hint)
+        raise Refusal(415, "USAGE", f"the Content-Type must be {route.media_type}", hint)
     data = b"".join(parts)
     coding = headers.get(b"content-encoding", b"").strip().lower()
     if coding not in (b"", b"identity", b"gzip", b"x-gzip"):

@@ -13,13 +13,13 @@ from ...raft.node.admin.calls import request_failure
 from ...raft.ports import Answer, AnswerStatus
 from ...transport.http.connection import HttpConnection
 from .commands import WAITS, command_of, key_of, submitted, trace_of
-from .operations import Call, error_answer, path_prefix, seconds
+from .operations import ApiRequest, error_answer, path_prefix, seconds
 
 
 class PreparedSubmission:
     """Responds exactly as ``submit_command`` would."""
 
-    def __init__(self, call: Call, connection: HttpConnection) -> None:
+    def __init__(self, call: ApiRequest, connection: HttpConnection) -> None:
         self._backend, self._session, self._connection = call.backend, call.session, connection
         self._prefix = path_prefix(call.scope, call.headers)
         self._generate_id, self._trace = call.query.generate_id, trace_of(call)

@@ -15,7 +15,7 @@ from ...raft.api.method import QueryReply
 from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, Standing
 from ...raft.core.errors import Busy, LeaseLost, ScopeHeld
 from .commands import ReadQuery
-from .operations import Call, Input, Json, Operation
+from .operations import ApiRequest, Input, Json, Route
 
 
 class ScopeList(QueryReply):
@@ -56,23 +56,23 @@ class Lease(Struct):
     token: str | None
 
 
-async def list_scopes(call: Call) -> Any:
+async def list_scopes(call: ApiRequest) -> Any:
     """List scopes."""
     page = await call.ask(api.ListScopes, after=call.query.cursor)
     return ScopeList(page.scopes, page.next, page.held, page.waiters, read=page.read)
 
 
-async def get_scope(call: Call) -> Any:
+async def get_scope(call: ApiRequest) -> Any:
     """Show a scope and its queue."""
     return await call.ask(api.GetScope)
 
 
-async def resign_scope(call: Call) -> Any:
+async def resign_scope(call: ApiRequest) -> Any:
     """Stop renewing the current holder's lease."""
     return await call.ask(api.ResignScope)
 
 
-async def acquire_scope(call: Call) -> Json:
+async def acquire_scope(call: ApiRequest) -> Json:
     """Acquire a scope.
 
     200 with a token, 202 if queued, or 409 SCOPE_HELD. The lease lasts `ttl_s` from when you sent the request.
@@ -87,7 +87,7 @@ async def acquire_scope(call: Call) -> Json:
     return _lease(given, standing, token)
 
 
-async def renew_scope(call: Call) -> Json:
+async def renew_scope(call: ApiRequest) -> Json:
     """Renew a lease, whether it holds the scope or is queued.
 
     200 with the token, 202 while queued, or 409 LEASE_LOST: stop working, then release it.
@@ -97,7 +97,7 @@ async def renew_scope(call: Call) -> Json:
     return _lease(given, *_reported(await call.session.ask(RenewLeases(_session(given), [(0, "?")]))))
 
 
-async def release_scope(call: Call) -> Lease:
+async def release_scope(call: ApiRequest) -> Lease:
     """Release a scope, or leave its queue. Safe to repeat."""
     given = await call.parameters()
     await call.session.ask(RevokeLeases(_session(given), [0]))
@@ -121,11 +121,11 @@ def _lease(given: dict[str, Any], standing: str, token: str) -> Json:
     return Json(lease, 200 if token else 202)
 
 
-OPERATIONS = (
-    Operation("GET", "/v1/scopes", list_scopes, ScopeList, ScopeQuery),
-    Operation("POST", "/v1/scopes/{scope}/acquire", acquire_scope, Lease, body=Acquire, statuses=(200, 202)),
-    Operation("POST", "/v1/scopes/{scope}/renew", renew_scope, Lease, body=LeaseSecret, statuses=(200, 202)),
-    Operation("POST", "/v1/scopes/{scope}/release", release_scope, Lease, body=LeaseSecret),
-    Operation("POST", "/v1/scopes/{scope}/resign", resign_scope, api.Resigned, body=Resign),
-    Operation("GET", "/v1/scopes/{scope}", get_scope, api.ScopeDetail, ReadQuery),
+ROUTES = (
+    Route("GET", "/v1/scopes", list_scopes, ScopeList, ScopeQuery),
+    Route("POST", "/v1/scopes/{scope}/acquire", acquire_scope, Lease, body=Acquire, statuses=(200, 202)),
+    Route("POST", "/v1/scopes/{scope}/renew", renew_scope, Lease, body=LeaseSecret, statuses=(200, 202)),
+    Route("POST", "/v1/scopes/{scope}/release", release_scope, Lease, body=LeaseSecret),
+    Route("POST", "/v1/scopes/{scope}/resign", resign_scope, api.Resigned, body=Resign),
+    Route("GET", "/v1/scopes/{scope}", get_scope, api.ScopeDetail, ReadQuery),
 )

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from ...raft.api.status import Check
-from ...transport.http.probes import Standing
-from ..assembly import AssembledNode
+from ...transport.http.probes import LeaderInfo
+from ..assembly import WiredNode
 
 
-class ComposedView:
+class ProbeView:
     """Implements ``transport.http.probes.NodeView``."""
 
-    def __init__(self, node: AssembledNode) -> None:
+    def __init__(self, node: WiredNode) -> None:
         self._node = node
 
-    def standing(self) -> Standing:
+    def leader_info(self) -> LeaderInfo:
         raft = self._node.raft
-        return Standing(
+        return LeaderInfo(
             raft.node_id,
             raft.current_term,
             raft.leader,

@@ -38,7 +38,7 @@ from ...resources.common.http_request import InvalidRequest, NoAnswer, NotSent, 
 from ...resources.http.answer import is_busy
 from ...resources.http.proxied import PROXY_HEADER
 from ...transport.http.messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
-from .marks import Bearer, Marks, MarkState, Stored
+from .marks import FenceHeaders, MarkState, ProxyStore, StoredResponse
 from .settings import ProxySettings
 from .writer import Writer
 
@@ -64,16 +64,16 @@ _NO_ANSWER = "it was sent, but no complete response arrived: the API may have ex
 class FencedProxy:
     """Answers the requests of the proxy's port."""
 
-    def __init__(self, marks: Marks, client: HttpClient, settings: ProxySettings, authorization: str = "") -> None:
-        self._marks = marks
+    def __init__(self, store: ProxyStore, client: HttpClient, settings: ProxySettings, authorization: str = "") -> None:
+        self._store = store
         self._client = client
         self._upstream = settings.upstream.rstrip("/")
         self._keyed = settings.upstream_keyed
         self._again_ns = settings.horizon_ns if self._keyed else 0
         self._answer_bytes_max = settings.answer_bytes_max
         self.authorization = authorization
-        self._durably = Writer(marks)
-        self._under_way: dict[Bearer, set[asyncio.Future[None]]] = {}
+        self._durably = Writer(store)
+        self._under_way: dict[FenceHeaders, set[asyncio.Future[None]]] = {}
         self._sent: set[str] = set()
         """The operation ids that this process has marked as sent, and whose outcome it has not stored yet."""
         self._stopping = False
@@ -104,32 +104,32 @@ class FencedProxy:
             if isinstance(error, FenceError):
                 _LOG.warning("refused at the fence", code=error.code, method=request.method, reason=error.message)
                 with contextlib.suppress(sqlite3.Error):  # It is refused whether or not it can be counted.
-                    await self._durably(self._marks.refused)
+                    await self._durably(self._store.refused)
             return _refusal(error)
         except sqlite3.Error as error:
             # Nothing was sent: storage errors after sending become OutcomeUnknown.
-            _LOG.error("fence file fails", error=str(error))
+            _LOG.error("fence_file_failed", error=str(error))
             return _refusal(ResourceUnavailable(f"the proxy cannot write its fence file, nothing was sent: {error}"))
 
     async def _own(self, request: HttpRequest) -> HttpAnswer:
         what = (request.method, request.path.removeprefix(OWN_PATH))
         if what == ("GET", "status"):
-            status = dict(await self._durably(self._marks.status))
+            status = dict(await self._durably(self._store.status))
             under_way = sum(map(len, self._under_way.values()))
             return json_answer({**status, "upstream_keyed": self._keyed, "under_way": under_way})
         if what == ("POST", "claim"):
-            bearer = _bearer(request)
-            if bearer is None:
+            sender = _fence_headers(request)
+            if sender is None:
                 raise TokenMissing("a claim needs a token")
-            before = await self._durably(lambda: self._marks.claim(bearer, time.time_ns()))
-            await self._after_lower(bearer)
-            counts = await self._durably(self._marks.counts)
-            _LOG.info("fence claimed", token=str(bearer.token), holder=bearer.holder)
+            before = await self._durably(lambda: self._store.claim(sender, time.time_ns()))
+            await self._wait_for_lower_tokens(sender)
+            counts = await self._durably(self._store.counts)
+            _LOG.info("fence_claimed", token=str(sender.token), holder=sender.holder)
             previous = None if before is None or before.token.term == 0 else before
             return json_answer(
                 {
                     "upstream_keyed": self._keyed,
-                    "mode": self._marks.mode.value,
+                    "mode": self._store.mode.value,
                     **counts,
                     "previous": None if previous is None else str(previous.token),
                     "previous_holder": "" if previous is None else previous.holder,
@@ -150,34 +150,34 @@ class FencedProxy:
     async def _change(self, request: HttpRequest) -> HttpAnswer:
         if self._stopping:
             raise ResourceUnavailable("the proxy is being stopped", next_step="retry with the same id")
-        bearer = _bearer(request)
-        if bearer is None:
-            if self._marks.mode is FenceMode.ENFORCE:
+        sender = _fence_headers(request)
+        if sender is None:
+            if self._store.mode is FenceMode.ENFORCE:
                 raise TokenMissing(
                     f"{request.method} needs a token",
                     next_step="send X-Fencepost-Cluster, X-Fencepost-Token, X-Fencepost-Holder and Idempotency-Key",
                 )
-            await self._durably(lambda: self._marks.unfenced(time.time_ns()))
+            await self._durably(lambda: self._store.unfenced(time.time_ns()))
             return await self._pass(request)
         # Register the request before marking it. A claim with a higher token then either comes first, and the request
         # is refused, or waits for the request.
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        requests = self._under_way.setdefault(bearer, set())
+        requests = self._under_way.setdefault(sender, set())
         requests.add(done)
         try:
-            return await self._marked(request, bearer, _operation_id(request))
+            return await self._marked(request, sender, _operation_id(request))
         finally:
             requests.remove(done)
             if not requests:
-                del self._under_way[bearer]
+                del self._under_way[sender]
             done.set_result(None)
 
-    async def _marked(self, request: HttpRequest, bearer: Bearer, operation_id: str) -> HttpAnswer:
+    async def _marked(self, request: HttpRequest, sender: FenceHeaders, operation_id: str) -> HttpAnswer:
         digest = _digest(request)
         mark = await self._durably(
-            lambda: self._marks.mark(bearer, operation_id, digest, time.time_ns(), again_ns=self._again_ns)
+            lambda: self._store.mark(sender, operation_id, digest, time.time_ns(), again_ns=self._again_ns)
         )
-        if isinstance(mark, Stored):
+        if isinstance(mark, StoredResponse):
             return _answer_of(mark, replayed=True)
         if mark is MarkState.MARKED and operation_id in self._sent:
             raise Busy(f"{operation_id!r} is under way", next_step="retry with the same id")
@@ -188,7 +188,7 @@ class FencedProxy:
             )
         self._sent.add(operation_id)
         try:
-            await self._after_lower(bearer)
+            await self._wait_for_lower_tokens(sender)
             return await self._forward(request, operation_id)
         finally:
             self._sent.discard(operation_id)
@@ -199,20 +199,20 @@ class FencedProxy:
         try:
             reply = await self._send(request)
         except NotSent as error:
-            await self._settled(operation_id, lambda: self._marks.released(operation_id))
+            await self._settled(operation_id, lambda: self._store.released(operation_id))
             raise _not_sent(error) from error
         except NoAnswer as error:
-            await self._settled(operation_id, lambda: self._marks.lost(operation_id))
+            await self._settled(operation_id, lambda: self._store.lost(operation_id))
             raise OutcomeUnknown(f"{_NO_ANSWER} ({error})", next_step="ask the API whether it was applied") from error
         stored = self._stored(reply)
         if reply.status in (401, 407) or is_busy(reply):
             # Not executed, so the same id may be sent again.
-            settle = partial(self._marks.released, operation_id)
+            settle = partial(self._store.released, operation_id)
         elif self._keyed and (reply.status == 409 or reply.status >= 500):
             # The API deduplicates, so a retry is safe and may get a final response.
-            settle = partial(self._marks.lost, operation_id)
+            settle = partial(self._store.lost, operation_id)
         else:
-            settle = partial(self._marks.answered, operation_id, stored, time.time_ns())
+            settle = partial(self._store.answered, operation_id, stored, time.time_ns())
         await self._settled(operation_id, settle)
         return _answer_of(stored)
 
@@ -221,12 +221,12 @@ class FencedProxy:
             await self._durably(settle)
         except sqlite3.Error as error:
             # It stays marked but is not in flight, so a retry finds it in doubt.
-            _LOG.error("mark not settled", operation=operation_id, error=str(error))
+            _LOG.error("outcome_not_stored", operation=operation_id, error=str(error))
             raise OutcomeUnknown(f"the outcome of {operation_id!r} could not be stored: {error}") from error
 
-    async def _after_lower(self, bearer: Bearer) -> None:
+    async def _wait_for_lower_tokens(self, sender: FenceHeaders) -> None:
         """Wait for requests in flight with lower tokens. Each has a timeout, and the fence refuses new ones."""
-        scope, token = bearer.scope, bearer.token
+        scope, token = sender.scope, sender.token
         lower = [requests for each, requests in self._under_way.items() if each.scope == scope and each.token < token]
         if lower:
             await asyncio.wait(set().union(*lower))
@@ -246,7 +246,7 @@ class FencedProxy:
             request.method, self._upstream + request.target, headers=headers, content=request.body or None, whole=False
         )
 
-    def _stored(self, reply: Reply) -> Stored:
+    def _stored(self, reply: Reply) -> StoredResponse:
         all_headers = reply.headers.lines  # Joining repeated headers would corrupt Set-Cookie.
         named = {each.strip().lower() for each in reply.headers.get("Connection", "").split(",")}
         dropped = _DROPPED_FROM_ANSWERS | named
@@ -255,7 +255,7 @@ class FencedProxy:
         headers.append(("Content-Type", kind or "application/octet-stream"))
         if len(reply.body) >= self._answer_bytes_max:
             headers.append(("X-Fencepost-Cut", "true"))
-        return Stored(reply.status, headers, reply.body)
+        return StoredResponse(reply.status, headers, reply.body)
 
 
 _STATUS: tuple[tuple[type[FencepostError], int], ...] = (
@@ -283,7 +283,7 @@ def _refusal(error: FencepostError) -> HttpAnswer:
     return answer._replace(headers=more)
 
 
-def _answer_of(stored: Stored, *, replayed: bool = False) -> HttpAnswer:
+def _answer_of(stored: StoredResponse, *, replayed: bool = False) -> HttpAnswer:
     headers = [each for each in stored.headers if each[0] != "Content-Type"]
     if replayed:
         headers = [each for each in headers if each[0].lower() != "idempotent-replayed"]
@@ -291,7 +291,7 @@ def _answer_of(stored: Stored, *, replayed: bool = False) -> HttpAnswer:
     return HttpAnswer(stored.status, stored.body, dict(stored.headers)["Content-Type"], tuple(headers))
 
 
-def _bearer(request: HttpRequest) -> Bearer | None:
+def _fence_headers(request: HttpRequest) -> FenceHeaders | None:
     """None without token headers. Raises :class:`CommandInvalid` if they are incomplete or malformed."""
     shown = [request.header(f"x-fencepost-{name}") for name in ("cluster", "token", "holder")]
     scope = quote(unquote_to_bytes(request.header("x-fencepost-scope").encode("latin-1")))  # One spelling per scope.
@@ -306,7 +306,7 @@ def _bearer(request: HttpRequest) -> Bearer | None:
             "X-Fencepost-Cluster, X-Fencepost-Token (incarnation.term, decimal) and X-Fencepost-Holder are all needed; "
             "with a scope's token, send X-Fencepost-Scope instead of X-Fencepost-Holder"
         )
-    return Bearer(shown[0], FencingToken(int(found[1]), int(found[2])), shown[2], scope)
+    return FenceHeaders(shown[0], FencingToken(int(found[1]), int(found[2])), shown[2], scope)
 
 
 def _operation_id(request: HttpRequest) -> str:

@@ -69,7 +69,7 @@ class MarkState(StrEnum):
     """Forwarded, and the response is lost."""
 
 
-class Stored(NamedTuple):
+class StoredResponse(NamedTuple):
     """The original response to a request."""
 
     status: int
@@ -77,7 +77,7 @@ class Stored(NamedTuple):
     body: bytes
 
 
-class Bearer(NamedTuple):
+class FenceHeaders(NamedTuple):
     """The token headers of a request."""
 
     cluster: str
@@ -87,8 +87,8 @@ class Bearer(NamedTuple):
     """Empty for the outbox's executor. Each scope has its own fence, and its name stands in for the holder."""
 
 
-class Marks:
-    """Used on one thread. Call its methods through :meth:`together`, which makes them durable."""
+class ProxyStore:
+    """Used on one thread. Call its methods through :meth:`run_batch`, which makes them durable."""
 
     def __init__(self, path: Path, *, resource: str, cluster: str, upstream: str, mode: FenceMode, now_ns: int) -> None:
         """Raises :class:`ConfigurationError` if the file is in use, is another API's, or has a stricter mode."""
@@ -151,7 +151,7 @@ class Marks:
 
     # -- transactions -----------------------------------------------------------------------------------
 
-    def together(self, works: Sequence[Callable[[], Any]]) -> list[tuple[Any, Exception | None]]:
+    def run_batch(self, works: Sequence[Callable[[], Any]]) -> list[tuple[Any, Exception | None]]:
         """Execute the functions in order, in one transaction. Results are durable only once this returns.
 
         A function that raises :class:`FencepostError` is rolled back alone. Raises ``sqlite3.Error``.
@@ -170,22 +170,22 @@ class Marks:
                 connection.execute("RELEASE one")
         return results
 
-    def claim(self, bearer: Bearer, now_ns: int) -> StoredFence | None:
+    def claim(self, sender: FenceHeaders, now_ns: int) -> StoredFence | None:
         """Raise the fence and return the previous one. Raises :class:`FenceError`."""
-        stored = self._fence(bearer.scope)
-        self._pass(stored, bearer, now_ns, strictly=True)
+        stored = self._fence(sender.scope)
+        self._pass(stored, sender, now_ns, strictly=True)
         return stored
 
     def mark(
-        self, bearer: Bearer, operation_id: str, digest: bytes, now_ns: int, *, again_ns: int
-    ) -> Stored | MarkState | None:
+        self, sender: FenceHeaders, operation_id: str, digest: bytes, now_ns: int, *, again_ns: int
+    ) -> StoredResponse | MarkState | None:
         """Check the fence, deduplicate the request and mark it as sent.
 
         A request in doubt may be sent again until ``again_ns`` after it was first sent. Returns None if the request is
         to be sent, otherwise its stored response or the state that prevents sending. Raises :class:`FenceError` or
         :class:`OperationIdReused`, and then marks nothing.
         """
-        self._pass(self._fence(bearer.scope), bearer, now_ns, strictly=self.mode is FenceMode.ENFORCE)
+        self._pass(self._fence(sender.scope), sender, now_ns, strictly=self.mode is FenceMode.ENFORCE)
         row = self._connection.execute(
             "SELECT digest, state, first_ns, status, headers, body FROM proxy_operations WHERE operation_id = ?",
             (operation_id,),
@@ -195,7 +195,7 @@ class Marks:
                 "INSERT INTO proxy_operations "
                 "(operation_id, digest, state, incarnation, term, holder, first_ns, sent) "
                 "VALUES (?, ?, ?, ?, ?, ?, ?, 1)",
-                (operation_id, digest, MarkState.MARKED, *bearer.token, bearer.holder, now_ns),
+                (operation_id, digest, MarkState.MARKED, *sender.token, sender.holder, now_ns),
             )
             return None
         before, state, first_ns, status, headers, body = row
@@ -204,17 +204,17 @@ class Marks:
         if state == MarkState.ANSWERED:
             self._connection.execute("UPDATE proxy SET replayed = replayed + 1")
             pairs = msgspec.json.decode(headers, type=list[tuple[str, str]])
-            return Stored(status, pairs, body)
+            return StoredResponse(status, pairs, body)
         if state == MarkState.DOUBT and now_ns - first_ns < again_ns:
             self._connection.execute(
                 "UPDATE proxy_operations SET state = ?, incarnation = ?, term = ?, holder = ?, sent = sent + 1 "
                 "WHERE operation_id = ?",
-                (MarkState.MARKED, *bearer.token, bearer.holder, operation_id),
+                (MarkState.MARKED, *sender.token, sender.holder, operation_id),
             )
             return None
         return MarkState(state)
 
-    def answered(self, operation_id: str, stored: Stored, now_ns: int) -> None:
+    def answered(self, operation_id: str, stored: StoredResponse, now_ns: int) -> None:
         headers = msgspec.json.encode(stored.headers)
         self._connection.execute(
             "UPDATE proxy_operations SET state = ?, status = ?, headers = ?, body = ?, answered_ns = ? "
@@ -287,21 +287,21 @@ class Marks:
             return None
         return StoredFence(self._resource, self._cluster, FencingToken(row[0], row[1]), row[2])
 
-    def _pass(self, stored: StoredFence | None, bearer: Bearer, now_ns: int, *, strictly: bool) -> None:
+    def _pass(self, stored: StoredFence | None, sender: FenceHeaders, now_ns: int, *, strictly: bool) -> None:
         """Check and raise the fence. Observe mode only counts a stale token, but still refuses another cluster's."""
         known = stored or StoredFence(self._resource, self._cluster, FencingToken(0, 0), "")
         try:
-            rises = check_fence(self._resource, known, bearer.cluster, bearer.token, bearer.holder)
+            rises = check_fence(self._resource, known, sender.cluster, sender.token, sender.holder)
         except FenceError:
-            if strictly or bearer.cluster != self._cluster:
+            if strictly or sender.cluster != self._cluster:
                 raise
             self._connection.execute("UPDATE proxy SET would_reject = would_reject + 1")
             return
-        if rises and bearer.scope:
+        if rises and sender.scope:
             self._connection.execute(
-                "INSERT OR REPLACE INTO proxy_scopes VALUES (?, ?, ?)", (bearer.scope, *bearer.token)
+                "INSERT OR REPLACE INTO proxy_scopes VALUES (?, ?, ?)", (sender.scope, *sender.token)
             )
         elif rises:
             self._connection.execute(
-                "INSERT OR REPLACE INTO proxy_fence VALUES (1, ?, ?, ?, ?)", (*bearer.token, bearer.holder, now_ns)
+                "INSERT OR REPLACE INTO proxy_fence VALUES (1, ?, ?, ?, ?)", (*sender.token, sender.holder, now_ns)
             )

@@ -15,7 +15,7 @@ from ...transport.descriptors import provide_descriptors
 from ...transport.http.messages import buffered
 from ...transport.http.port import CONNECTIONS_MAX, HttpPort
 from .forwarding import FencedProxy
-from .marks import Marks
+from .marks import ProxyStore
 from .settings import ProxySettings
 
 _LOG = get_logger("fencepost.proxy")
@@ -29,7 +29,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     loop.add_signal_handler(signal.SIGHUP, lambda: _LOG.warning("reload_unsupported", next_step="restart the proxy"))
-    marks = Marks(
+    store = ProxyStore(
         settings.fence,
         resource=settings.resource,
         cluster=settings.cluster,
@@ -47,7 +47,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         body_bytes_max=settings.answer_bytes_max,
         tls=settings.tls,
     )
-    proxy = FencedProxy(marks, client, settings, environment.get(settings.authorization_env, ""))
+    proxy = FencedProxy(store, client, settings, environment.get(settings.authorization_env, ""))
     following = None
     if isinstance(file := settings.authorization_env, SecretFile):
         (proxy.authorization,) = file_contents(file)
@@ -57,14 +57,18 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         await client.open()
         await server.start()
         _LOG.info(
-            "proxy started",
+            "proxy_started",
             listen=server.address,
             upstream=origin(settings.upstream),
-            mode=marks.mode.value,
-            left_in_doubt=marks.left_in_doubt,
+            mode=store.mode.value,
+            left_in_doubt=store.left_in_doubt,
         )
         if server.exposed:
-            _LOG.warning("proxy can be reached from other machines: who reaches it may claim", listen=server.address)
+            _LOG.warning(
+                "proxy_exposed",
+                reason="unauthenticated and listening beyond loopback: any caller can take over the fence",
+                listen=server.address,
+            )
         await stop.wait()
         await proxy.drain((settings.connect_timeout_ns + settings.answer_timeout_ns) / 1e9)
         return 0

@@ -7,19 +7,19 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ...resources.common.adapter import ResourceThread
-from .marks import Marks
+from .marks import ProxyStore
 
 T = TypeVar("T")
 
-TOGETHER_MAX = 256
+BATCH_MAX = 256
 """Maximum calls per transaction."""
 
 
 class Writer:
-    """Calls methods of ``marks`` in order on its own thread, and returns their results in order once durable."""
+    """Calls methods of ``store`` in order on its own thread, and returns their results in order once durable."""
 
-    def __init__(self, marks: Marks) -> None:
-        self._marks = marks
+    def __init__(self, store: ProxyStore) -> None:
+        self._store = store
         self._thread = ResourceThread("proxy")
         self._thread.start()
         self._waiting: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
@@ -36,10 +36,10 @@ class Writer:
 
     async def _write(self) -> None:
         while self._waiting:
-            batch, self._waiting = self._waiting[:TOGETHER_MAX], self._waiting[TOGETHER_MAX:]
+            batch, self._waiting = self._waiting[:BATCH_MAX], self._waiting[BATCH_MAX:]
             works = [work for work, _ in batch]
             try:
-                results = await self._thread.call(self._marks.together, works)
+                results = await self._thread.call(self._store.run_batch, works)
             except Exception as error:
                 results = [(None, error)] * len(batch)
             for (_, answer), (result, failure) in zip(batch, results, strict=True):
@@ -55,4 +55,4 @@ class Writer:
         """Finish the queued calls, then close the file."""
         if self._task is not None:
             await self._task
-        await self._thread.stop(self._marks.close)
+        await self._thread.stop(self._store.close)

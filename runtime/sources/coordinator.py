@@ -18,9 +18,9 @@ from ...raft.logs import get_logger
 from ...raft.node.observers import LoopObserver
 from ...raft.node.service import ClientService
 from .health import SourceHealth
-from .intake import Intake
+from .intake import BatchSubmitter
 from .relay import Progress, Relay
-from .table import Owner, Table, scope
+from .table import Owner, Table, qualified
 
 _LOG = get_logger("fencepost.sources")
 
@@ -72,7 +72,7 @@ class SourceCoordinator(LoopObserver):
         if replacements.count != self._replacements_seen:
             self._replacements_seen = replacements.count
             resources = self._effects.status()
-            effects = {scope(name, effect) for name, each in resources.items() for effect in each["effects"]}
+            effects = {qualified(name, effect) for name, each in resources.items() for effect in each["effects"]}
             # Restart the relays, which then retry the rows that were refused for an unknown effect.
             if effects != self._known_effects:
                 self._known_effects = effects
@@ -109,8 +109,8 @@ class SourceCoordinator(LoopObserver):
     def _start(self, name: str, tenure: Tenure) -> None:
         loop = asyncio.get_running_loop()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
-        intake = Intake(self._service, tenure.authority.valid)
-        relay = Relay(name, self.sources[name].connect, owner, self._known_effects, intake, loop)
+        submitter = BatchSubmitter(self._service, tenure.authority.valid)
+        relay = Relay(name, self.sources[name].connect, owner, self._known_effects, submitter, loop)
         self._progress[name], self._stops[name] = relay.progress, Future()
         self._health[name] = SourceHealth(name, relay.progress, self._effects.now_ns())
         self.runtime.run(partial(_run, relay, self._stops[name]), _ended)
@@ -145,7 +145,7 @@ async def _run(relay: Relay, stop: Future[None]) -> None:
 
 def _ended(result: None, error: BaseException | None) -> None:
     if isinstance(error, Exception):
-        _LOG.error("relay failed", exc_info=error)
+        _LOG.error("relay_failed", exc_info=error)
 
 
 def refused_row(row_id: int, *texts: object) -> dict[str, Any]:

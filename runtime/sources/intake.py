@@ -32,7 +32,7 @@ class Outcome(NamedTuple):
     """The resources that can take no more commands for now."""
 
 
-class Intake:
+class BatchSubmitter:
     def __init__(self, service: ClientService, leading: Callable[[], bool]) -> None:
         self._service = service
         self._leading = leading

@@ -17,10 +17,10 @@ from typing import Any, TypeVar
 from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
 from ...raft.logs import get_logger
 from ...raft.outbox.codec import encode
-from .intake import Intake, Submission
+from .intake import BatchSubmitter, Submission
 from .rows import command_of
 from .settings import as_source
-from .table import Owner, Row, Survey, Table, scope
+from .table import Owner, Row, Survey, Table, qualified
 from .window import Window
 
 T = TypeVar("T")
@@ -54,18 +54,18 @@ class Relay:
         connect: Callable[[], Table],
         owner: Owner,
         effects: Collection[str],
-        intake: Intake,
+        submitter: BatchSubmitter,
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """``effects`` has the :func:`~.table.scope` of each effect that this node defines."""
+        """``effects`` has the :func:`~.table.qualified` name of each effect that this node defines."""
         self.progress = Progress()
         self._name = name
         self._table, self._survey_table = connect(), connect()
         self._owner = owner
         self._effects = effects
-        self._intake = intake
+        self._submitter = submitter
         self._node_loop = node_loop
-        self._window = Window(partial(self._on_node, intake.pending), partial(self._on_node, intake.unfinished))
+        self._window = Window(partial(self._on_node, submitter.pending), partial(self._on_node, submitter.unfinished))
         self._unmarked: set[str] = set()
         """Lanes with a refused row whose error could not be stored."""
         self._undeleted: set[Hashable] = set()
@@ -96,7 +96,7 @@ class Relay:
             self.progress.reads += 1
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
-                _LOG.info("source active", source=self._name)
+                _LOG.info("source_active", source=self._name)
             empty_reads = 0 if found else empty_reads + 1
             if await self._window.resume() or (self._stranded and not more):
                 self._rewind()
@@ -110,7 +110,7 @@ class Relay:
             return 0, False
         admitted = await self._window.admit([row for row in rows if row[:2] not in self._undeleted])
         batch = [(row, self._decode(row)) for row in admitted]
-        while (outcome := await self._on_node(self._intake.submit, batch)) is None:  # noqa: ASYNC110 - a retry
+        while (outcome := await self._on_node(self._submitter.submit, batch)) is None:  # noqa: ASYNC110 - a retry
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)
         self.progress.errors += len(outcome.refused)
@@ -128,10 +128,10 @@ class Relay:
         while len(self._undeleted) > UNDELETED_MAX:
             self._undeleted.pop()
         self._unmarked |= {
-            scope(row.resource, row.lane) for row, _ in outcome.refused if row.lane and row.id not in settled
+            qualified(row.resource, row.lane) for row, _ in outcome.refused if row.lane and row.id not in settled
         }
         for row, error in outcome.refused[:1]:
-            _LOG.warning("rows refused", source=self._name, rows=len(outcome.refused), first=row.id, error=error)
+            _LOG.warning("rows_refused", source=self._name, rows=len(outcome.refused), first=row.id, error=error)
         return len(rows), more
 
     def _decode(self, row: Row) -> Submission | FencepostError:
@@ -139,7 +139,7 @@ class Relay:
             command = command_of(row)
         except CommandInvalid as error:
             return error
-        if scope(row.resource, row.effect) not in self._effects:
+        if qualified(row.resource, row.effect) not in self._effects:
             return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
         return Submission(command, encode(command))
 
@@ -169,6 +169,6 @@ class Relay:
         text = f"{message}; {remedy}".removesuffix("; ")
         self.progress.failure = (message, remedy or "check the database and the source's settings")
         if text != self.progress.last_error:
-            _LOG.warning("source unavailable", source=self._name, error=text)
+            _LOG.warning("source_unavailable", source=self._name, error=text)
         self.progress.state, self.progress.last_error = "unavailable", text
         self.progress.errors += 1

@@ -92,7 +92,7 @@ class Survey(NamedTuple):
     refused_rows: Sequence[Sequence[Any]]
 
 
-def scope(resource: str, name: str) -> str:
+def qualified(resource: str, name: str) -> str:
     """One string for a lane or effect of a resource. Valid names contain no line break."""
     return f"{resource}\n{name}"
 
@@ -139,7 +139,7 @@ class Table(Protocol):
     """One connection to an outbox table, for one task at a time. Failures raise a ``FencepostError``.
 
     A row is *ready* if it has no error, no earlier row of its lane has one, and neither its resource nor the
-    :func:`scope` of its lane is in ``paused``.
+    :func:`qualified` name of its lane is in ``paused``.
     """
 
     poll_s: float

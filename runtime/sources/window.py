@@ -16,7 +16,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from ...raft.outbox.operation import Operation
-from .table import Row, scope
+from .table import Row, qualified
 
 LANE_COMMANDS_MAX = 2000
 LANE_COMMANDS_FIRST = 8
@@ -133,4 +133,4 @@ class Window:
 
 
 def _cost(row: Row | Operation) -> tuple[str, int]:
-    return row.lane and scope(row.resource, row.lane), 1 + len(row.payload or "") // COMMAND_BYTES
+    return row.lane and qualified(row.resource, row.lane), 1 + len(row.payload or "") // COMMAND_BYTES

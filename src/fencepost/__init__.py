@@ -87,6 +87,7 @@ if TYPE_CHECKING:
     from .raft.principal import PermissionDenied, Unauthenticated
     from .raft.values import ExactNumber
     from .resources.python.adapter import PythonEffect, PythonResource
+    from .runtime.config import TlsSettings
     from .runtime.embedding.codec import Codec
     from .runtime.embedding.definitions import Retry
     from .runtime.embedding.effects import Effect, Ending
@@ -98,7 +99,6 @@ if TYPE_CHECKING:
     from .runtime.embedding.settings import NodeSettings
     from .runtime.embedding.values import Applied, Committed, Leadership, LogEntry, NodeStatus
     from .runtime.sources.enqueue import enqueue, enqueue_async
-    from .runtime.tls import TlsSettings
     from .runtime.worker.app import Worker
     from .transport.client.api import Client
     from .transport.client.backup import Backup
@@ -276,7 +276,7 @@ _HOMES = {
     "Status": "raft.api.status",
     "SyncClient": "transport.client.sync",
     "SyncLeader": "transport.client.sync_holder",
-    "TlsSettings": "runtime.tls",
+    "TlsSettings": "runtime.config",
     "Transition": "raft.api.commands",
     "Unauthenticated": "raft.principal",
     "UpgradeRefused": "raft.core.level",

@@ -20,8 +20,8 @@ from fencepost.raft.outbox.codec import decode_submission
 from fencepost.raft.ports import Answer, AnswerStatus
 from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import ComposedNode
-from fencepost.runtime.parts import Parts
+from fencepost.runtime.node import Server
+from fencepost.runtime.parts import Extensions
 
 CLUSTER = "c-test"
 THREE = ("n1", "n2", "n3")
@@ -69,7 +69,7 @@ class Cluster:
         election_timeout: str = "60s",
     ) -> None:
         self.folder = folder
-        self.nodes: dict[str, ComposedNode] = {}
+        self.nodes: dict[str, Server] = {}
         self.tap = Tap()
         self.held: set[str] = set()
         """Ids whose effect at the bank does not return while they are listed here."""
@@ -138,7 +138,7 @@ class Cluster:
     def start(self, *names: str) -> None:
         async def start(name: str) -> None:
             parts = self._parts() if self._handlers else None
-            node = self.nodes[name] = ComposedNode(load(self.folder / f"{name}.toml"), parts=parts)
+            node = self.nodes[name] = Server(load(self.folder / f"{name}.toml"), extensions=parts)
             handler = node.gate.handler
             node.gate.handler = lambda *caller: _Tapped(self.tap, name, handler(*caller))
             await node.start()
@@ -150,7 +150,7 @@ class Cluster:
         for name in names:
             self._run(self.nodes.pop(name).close())
 
-    def _elect(self, node: ComposedNode) -> None:
+    def _elect(self, node: Server) -> None:
         others = [name for name in self.nodes if name != self._leader]
         self.until(lambda: all(node.transport.links()[name].connected for name in others), "the nodes are connected")
         self.do(node.loop.campaign)
@@ -173,7 +173,7 @@ class Cluster:
         self.until(lambda: all(loop.applier.last_applied == last() for loop in loops), "all is applied")
         return last()
 
-    def _parts(self) -> Parts:
+    def _parts(self) -> Extensions:
         async def pay(context: Any, payload: Any) -> None:
             while context.operation_id in self.held:  # noqa: ASYNC110 - another thread changes it
                 await asyncio.sleep(0.002)
@@ -185,7 +185,7 @@ class Cluster:
             raise ConnectionResetError("no answer")
 
         effects = {handler.__name__: PythonEffect(handler) for handler in (pay, decline, crash)}
-        return Parts(
+        return Extensions(
             resources={
                 "bank": PythonResource("bank", effects, guarantee=Guarantee.NAKED, allow_duplicates=True),
                 "mail": PythonResource("mail", effects, guarantee=Guarantee.KEYED, horizon_ns=0),

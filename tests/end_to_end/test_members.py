@@ -102,7 +102,7 @@ async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalC
     assert found.problems == []
 
 
-OTHER_PEERS = "[peers] differs from the cluster's membership; using the membership"
+OTHER_PEERS = "peers_differ_from_membership"
 
 
 async def _all_compacted(cluster: LocalCluster) -> None:

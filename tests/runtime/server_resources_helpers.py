@@ -12,7 +12,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.resources.common.audit import check_ledger
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async
@@ -32,7 +32,7 @@ def configured(folder: Path, resource: str) -> NodeConfiguration:
 
 async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
     """Submit a hundred commands in ten lanes, and the status of the resource afterwards."""
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     try:
         await node.start()
         async with Client([configuration.node.client]) as client:

@@ -7,7 +7,7 @@ import pytest
 
 from fencepost.jepsen.sim.node import SimNode
 from fencepost.runtime import assembly
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 
 ROOT = Path(__file__).resolve().parents[2]
 ASSEMBLY = ROOT / "runtime/assembly.py"
@@ -58,7 +58,8 @@ def test_wiring_is_detected(source):
     assert wired_in(source)
 
 
-@pytest.mark.parametrize("kind", [ComposedNode, SimNode])
+@pytest.mark.parametrize("kind", [Server, SimNode])
 def test_no_node_overrides_a_step_of_the_assembly(kind):
-    assert kind.__bases__ == (assembly.AssembledNode,)
-    assert [name for name in vars(kind) if name in vars(assembly.AssembledNode) and not name.startswith("__")] == []
+    assert issubclass(kind, assembly.WiredNode)
+    steps = {name: step for name, step in vars(assembly.WiredNode).items() if not name.startswith("__")}
+    assert {name: getattr(kind, name) for name in steps} == steps

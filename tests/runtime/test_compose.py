@@ -17,7 +17,7 @@ from fencepost.raft.core.events import Role
 from fencepost.raft.outbox.codec import Command
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async
@@ -51,7 +51,7 @@ def credit(operation_id: str) -> Command:
 @pytest.mark.requirement(68)
 async def test_a_draining_leader_takes_nothing_in_and_answers_what_is_known(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     try:
         await node.start()
         node.loop.campaign()
@@ -67,9 +67,9 @@ async def test_a_draining_leader_takes_nothing_in_and_answers_what_is_known(tmp_
 
 async def test_two_processes_over_copies_of_one_directory_are_two_holders(tmp_path: Path) -> None:
     """They have the same node id, instance and boot count; a resource must tell them apart all the same."""
-    ComposedNode(configured(tmp_path)).directory.close()
+    Server(configured(tmp_path)).directory.close()
     shutil.copytree(tmp_path / "n1", tmp_path / "copy")
-    nodes = [ComposedNode(configured(tmp_path, data_dir)) for data_dir in ("n1", "copy")]
+    nodes = [Server(configured(tmp_path, data_dir)) for data_dir in ("n1", "copy")]
     try:
         assert nodes[0].directory.instance_id == nodes[1].directory.instance_id
         assert nodes[0].directory.boot == nodes[1].directory.boot
@@ -89,7 +89,7 @@ class Composed:
         self.folder = folder
         self._reserved = ExitStack()
         self.peers = free_peer_addresses(names, reserved=self._reserved)
-        self.nodes: dict[str, ComposedNode] = {}
+        self.nodes: dict[str, Server] = {}
 
     def write(self, name: str, peers: Iterable[str], *, join: bool = False) -> None:
         host, _, port = self.peers[name].rpartition(":")
@@ -104,7 +104,7 @@ class Composed:
 
     async def start(self, *names: str) -> None:
         for name in names:
-            node = self.nodes[name] = ComposedNode(load(self.folder / f"{name}.toml"))
+            node = self.nodes[name] = Server(load(self.folder / f"{name}.toml"))
             await node.start()
 
     async def stop(self, *names: str) -> None:
@@ -116,7 +116,7 @@ class Composed:
     def client(self) -> Client:
         return Client([node.configuration.node.client for node in self.nodes.values()], timeout_s=20)
 
-    def leader(self) -> ComposedNode | None:
+    def leader(self) -> Server | None:
         return next((node for node in self.nodes.values() if node.loop.holds_lease()), None)
 
     async def until(self, holds: Callable[[], object]) -> None:
@@ -134,11 +134,11 @@ class Composed:
             await node.close()
 
 
-def applied(node: ComposedNode) -> int:
+def applied(node: Server) -> int:
     return node.loop.applier.last_applied
 
 
-def says(node: ComposedNode, peer: str, why: str) -> bool:
+def says(node: Server, peer: str, why: str) -> bool:
     return why in node.transport.links()[peer].last_error
 
 
@@ -176,7 +176,7 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
                 for name in (follower, "n4"):
                     again = cluster.nodes[name]
                     assert again.loop.raft.configuration.voters == ("n1", "n2", "n3", "n4")
-                (warning,) = [line for line in logs if "[peers] differs" in line["event"]]
+                (warning,) = [line for line in logs if line["event"] == "peers_differ_from_membership"]
                 assert warning["cluster"] == sorted({*first, "n4"} - {follower})
                 assert not (await client.submit(credit("after"))).replayed
                 await cluster.until(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)

@@ -22,7 +22,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.transport.client.api import Client
 
@@ -65,7 +65,7 @@ def samples(text: str) -> dict[tuple[str, tuple[str, ...]], float]:
 @pytest.mark.requirement(66, 70, 95, 96, 99, 100)
 async def test_a_leader_is_ready_says_so_and_counts_what_it_did(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     with capture_logs() as logs:
         try:
             await node.start()
@@ -151,7 +151,7 @@ def check_line(line: Mapping[str, Any]) -> tuple[str, str, str]:
 async def test_a_node_without_a_quorum_lives_and_is_not_ready(tmp_path: Path) -> None:
     others = free_peer_addresses(["n2", "n3"])
     configuration = configured(tmp_path, peers="\n".join(f'{name} = "{each}"' for name, each in others.items()))
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     try:
         await node.start()
         node.loop.campaign()
@@ -173,7 +173,7 @@ async def test_lines_of_commands_can_be_had_for_what_went_wrong_only_or_not_at_a
     tmp_path: Path, setting: str, written: set[str]
 ) -> None:
     configuration = configured(tmp_path, node=f'log_commands = "{setting}"')
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     with capture_logs() as logs:
         try:
             await node.start()
@@ -190,12 +190,12 @@ async def test_lines_of_commands_can_be_had_for_what_went_wrong_only_or_not_at_a
 @pytest.mark.requirement(103)
 async def test_a_mode_is_shown_and_taken_further_by_command_and_seen_in_the_metrics(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     with capture_logs():  # The command runs in this process, and its stdout is read.
         await modes_of(node, configuration, tmp_path)
 
 
-async def modes_of(node: ComposedNode, configuration: NodeConfiguration, tmp_path: Path) -> None:
+async def modes_of(node: Server, configuration: NodeConfiguration, tmp_path: Path) -> None:
     try:
         await node.start()
         node.loop.campaign()
@@ -236,7 +236,7 @@ async def test_what_has_ended_is_forgotten_as_the_file_says_and_status_and_metri
     assert configuration.outbox.retention_ns == 600_000_000_000
     # Nobody waits for ten minutes, which is the least that a file may say.
     configuration = replace(configuration, outbox=replace(configuration.outbox, retention_ns=200_000_000))
-    node = ComposedNode(configuration)
+    node = Server(configuration)
     with capture_logs():
         try:
             await node.start()

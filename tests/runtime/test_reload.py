@@ -17,7 +17,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime import reload
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.transport.client.api import Client
 
@@ -66,7 +66,7 @@ class Alone:
 
     async def start(self, definitions: str, *, lead: bool = True, overrides=()) -> None:
         self.write(definitions)
-        self.node = ComposedNode(load(self.folder / "n1.toml", overrides=overrides))
+        self.node = Server(load(self.folder / "n1.toml", overrides=overrides))
         await self.node.start()
         if lead:
             self.node.loop.campaign()

@@ -5,8 +5,9 @@ from structlog.testing import capture_logs
 
 from fencepost import Credentials, TlsFailed
 from fencepost.runtime.cluster_files import tls_like, write_cluster
+from fencepost.runtime.config import TlsSettings
 from fencepost.runtime.config_file import load
-from fencepost.runtime.tls import TlsSettings, client_hosts, load_tls
+from fencepost.runtime.tls import client_hosts, load_tls
 
 from ..transport.certificates import Pki
 

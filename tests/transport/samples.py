@@ -99,7 +99,7 @@ BODIES: list[tuple[FrameType, Any, bytes]] = [
     (FrameType.ANSWER, ANSWERS, codec.encode_answers(ANSWERS)),
     (
         FrameType.CALL,
-        codec.Call(4, "command.get", {"id": "a", "deep": {"list": [1, None, True]}}),
+        codec.CallBody(4, "command.get", {"id": "a", "deep": {"list": [1, None, True]}}),
         codec.encode_call(4, "command.get", {"id": "a", "deep": {"list": [1, None, True]}}),
     ),
     (FrameType.REPLY, codec.Reply(4, {"term": 3, "peers": {}}), codec.encode_reply(4, {"term": 3, "peers": {}})),

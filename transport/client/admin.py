@@ -32,7 +32,7 @@ from ...raft.core.errors import FencepostError, OutcomeUnknown
 from ...raft.ports import Wait
 from ...raft.times import Duration, moment_ns, seconds
 from ...raft.values import suggested
-from .calls import Call, call_each
+from .calls import RetryingCall, call_each
 from .command import id_text
 from .listing import Listing
 from .loops import Engines
@@ -238,7 +238,7 @@ class AdminClient:
         if isinstance(request, Timed) and not request.timeout_s:
             # The node gives up a little earlier, so that its reason for a timeout arrives here.
             parameters["timeout_s"] = min(0.9 * limit_s, TIMEOUT_MAX_S)
-        call = Call(self._engines.current(), rule.name, parameters, limit_s, rule.idempotent, rule.writes)
+        call = RetryingCall(self._engines.current(), rule.name, parameters, limit_s, rule.idempotent, rule.writes)
         return request.parse_reply(await call.send(endpoint, leader))
 
     async def ask_all(
@@ -292,7 +292,7 @@ class AdminClient:
         :class:`OutcomeUnknown` if it was sent and not answered.
         """
         limit_s = self._limit_s(timeout_s)
-        call = Call(self._engines.current(), method, parameters, limit_s, idempotent, writes=not idempotent)
+        call = RetryingCall(self._engines.current(), method, parameters, limit_s, idempotent, writes=not idempotent)
         return await call.send(endpoint, leader)
 
     async def call_all(

@@ -184,11 +184,11 @@ class Client(AdminClient):
         """
         from .channel import session_of  # Imported here, because most programs hold no scope.
         from .holder import Campaign
-        from .lease import terms_of
+        from .lease import lease_options
 
-        terms = terms_of(scope, ttl_s, margin_s, holder, timeout_s)
+        options = lease_options(scope, ttl_s, margin_s, holder, timeout_s)
         return Campaign(
-            lambda: session_of(self._engines.current(), self._clock, self._randomness), terms, self._timeout_s
+            lambda: session_of(self._engines.current(), self._clock, self._randomness), options, self._timeout_s
         )
 
 

@@ -17,7 +17,7 @@ from ...raft.api.method import Request, to_wire
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
-from .calls import Call
+from .calls import RetryingCall
 from .engine import Engine
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ async def save_from_cluster(
             options = engine.options
             patient = Engine([endpoint], options._replace(sweep_s=max(options.sweep_s, min(timeout_s, 60.0))))
         return request.parse_reply(
-            await Call(patient, request.method.name, to_wire(request), timeout_s).to_one(endpoint)
+            await RetryingCall(patient, request.method.name, to_wire(request), timeout_s).to_one(endpoint)
         )
 
     try:
@@ -95,7 +95,7 @@ async def save_from_cluster(
 
 
 async def _leader_address(engine: Engine, timeout_s: float) -> str:
-    status = await Call(engine, "status", {}, timeout_s).to_leader()
+    status = await RetryingCall(engine, "status", {}, timeout_s).to_leader()
     for endpoint in engine.endpoints:
         if endpoint.link is not None and endpoint.node_id == status["node_id"]:
             return endpoint.address

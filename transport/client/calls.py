@@ -20,7 +20,7 @@ class _NoReply(Exception):
 
 
 @dataclass
-class Call:
+class RetryingCall:
     """One admin call, including its retries."""
 
     engine: Engine
@@ -49,7 +49,7 @@ class Call:
             raise self._timed_out([endpoint.line()]) from error
         except _NoReply as error:
             raise endpoint.busy or NoEndpoint(
-                f"{address} could not be reached: {endpoint.said}",
+                f"{address} could not be reached: {endpoint.last_status}",
                 tried=[endpoint.line()],
                 next_step="start the node, or check the address",
             ) from error
@@ -104,7 +104,7 @@ class Call:
         except asyncio.CancelledError:
             self._unanswered = True
             if self.writes:
-                endpoint.said = f"received {self.method} and did not answer in time"
+                endpoint.last_status = f"received {self.method} and did not answer in time"
             raise
 
     def _failure(self, cause: FencepostError) -> FencepostError:
@@ -135,7 +135,7 @@ async def call_each(
     async def ask(endpoints: list[Endpoint], name: str, asked: dict[str, Any], within_s: float) -> dict[Endpoint, Any]:
         async def one(endpoint: Endpoint) -> Any:
             try:
-                return await Call(engine, name, asked, within_s).to_one(endpoint.address)
+                return await RetryingCall(engine, name, asked, within_s).to_one(endpoint.address)
             except FencepostError as error:
                 return error
 

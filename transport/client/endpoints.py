@@ -69,7 +69,7 @@ class Endpoints:
         """The error to report if the leader, or every running node, has no capacity for this client."""
         for each in [self.named] if self.any_up else [self.named, *self]:
             if each is not None and each.busy is not None:
-                message = f"{each.address} refused the connection: {each.said}"
+                message = f"{each.address} refused the connection: {each.last_status}"
                 return Busy(message, tried=self.tried(), next_step=each.busy.next_step)
         return None
 
@@ -101,4 +101,4 @@ class Endpoints:
 
     def tried(self) -> list[str]:
         """One line for each endpoint that was given or tried."""
-        return [e.line() for e in self._by_address.values() if e.listed or e.said != "not tried"]
+        return [e.line() for e in self._by_address.values() if e.listed or e.last_status != "not tried"]

@@ -70,7 +70,7 @@ class Engine:
         self._flush_scheduled = False
         self._wake_alarm = Alarm(self._now, self._wake)
         self._sweep_alarm = Alarm(self._now, self._sweep)
-        self._look_at_ns = 0
+        self._link_check_at_ns = 0
         """The next link check. A deadline may trigger a sweep before then."""
         self.reroutes = Reroutes()
         self.session: Session | None = None
@@ -263,15 +263,15 @@ class Engine:
     def _watch(self, at_ns: int) -> None:
         """Sweep no later than ``at_ns``, keeping the regular interval for link checks."""
         if self._sweep_alarm.at_ns == NEVER:
-            self._look_at_ns = self._now() + int(self.options.sweep_s * _S)
-        self._sweep_alarm.set(min(at_ns, self._look_at_ns))
+            self._link_check_at_ns = self._now() + int(self.options.sweep_s * _S)
+        self._sweep_alarm.set(min(at_ns, self._link_check_at_ns))
 
     def _sweep(self) -> None:
         if self.closed:
             return
         now = self._now()
-        if now >= self._look_at_ns:
-            self._look_at_ns = now + int(self.options.sweep_s * _S)
+        if now >= self._link_check_at_ns:
+            self._link_check_at_ns = now + int(self.options.sweep_s * _S)
             self.search.sweep_links(self.options.sweep_s)
             late = False
             for request in self._table.values():
@@ -279,7 +279,7 @@ class Engine:
                 late = late or (request.link is not None and request.sweeps >= LATE_SWEEPS)
             self.search.sweep_requests(late=late)
             self._give_up_if_unreachable(now)
-        next_at = self._look_at_ns
+        next_at = self._link_check_at_ns
         for request in list(self._table.values()):
             if request.future.done():
                 self._table.pop(request.request_id, None)
@@ -289,7 +289,7 @@ class Engine:
                 next_at = request.deadline_ns
         # Without a leader nothing is flushed, so expired requests would accumulate here.
         self._waiting = [request for request in self._waiting if not request.future.done()]
-        if self._table or self.search.owed:
+        if self._table or self.search.awaits_answers:
             self._sweep_alarm.set(next_at)
 
     def _give_up_if_unreachable(self, now: int) -> None:

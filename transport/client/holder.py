@@ -13,18 +13,18 @@ from ...raft.coordination.token import ScopeToken
 from ...raft.core.errors import CommandInvalid, FencepostError, LeaseLost, NoLeader, Outcome, ScopeHeld
 from ...raft.values import suggested
 from ..backoff import Backoff
-from .lease import DRIFT, Claim, LeaseState, Terms
+from .lease import DRIFT, Lease, LeaseOptions, LeaseState
 from .session import Session
 
 
-class Holding:
+class LeaseView:
     """The read-only view of a lease that :class:`Leader` and :class:`SyncLeader` share. Thread-safe."""
 
-    def __init__(self, session: Session, claim: Claim) -> None:
+    def __init__(self, session: Session, lease: Lease) -> None:
         self._session = session
-        self._claim = claim
-        self.scope = claim.terms.scope
-        self.margin_s = claim.terms.margin_s
+        self._lease = lease
+        self.scope = lease.options.scope
+        self.margin_s = lease.options.margin_s
         self.cluster_id = session.channel.cluster_id
 
     def __repr__(self) -> str:
@@ -33,38 +33,38 @@ class Holding:
     @property
     def token(self) -> ScopeToken:
         """Pass it to a guard with every write: a process can pause between reading ``state`` and writing."""
-        incarnation, index = self._claim.token.split(".")
+        incarnation, index = self._lease.token.split(".")
         return ScopeToken(self.cluster_id, self.scope, int(incarnation), int(index))
 
     @property
     def checkpoint(self) -> bytes:
         """What this holder or a predecessor saved last. Empty if there is none."""
-        return self._claim.checkpoint
+        return self._lease.checkpoint
 
     @property
     def state(self) -> LeaseState:
         """The state of the lease at this moment, by the local clock."""
-        return self._claim.state(self._session.now_ns())
+        return self._lease.state(self._session.now_ns())
 
     @property
     def remaining_s(self) -> float:
         """Seconds until the lease is lost, unless it is renewed."""
-        return 0.0 if self._claim.lost else max(self._claim.deadline_ns - self._session.now_ns(), 0) / 1e9
+        return 0.0 if self._lease.lost else max(self._lease.deadline_ns - self._session.now_ns(), 0) / 1e9
 
     @property
     def expires_in_s(self) -> float:
         """Seconds until a successor may start. After a loss, this is the time left for stopping."""
-        elapsed_s = (self._session.now_ns() - self._claim.renewed_ns) / 1e9
-        return max(self._claim.terms.ttl_ms / 1000 * (1 - DRIFT) - elapsed_s, 0.0)
+        elapsed_s = (self._session.now_ns() - self._lease.renewed_ns) / 1e9
+        return max(self._lease.options.ttl_ms / 1000 * (1 - DRIFT) - elapsed_s, 0.0)
 
     def _loss(self) -> LeaseLost:
         return LeaseLost(
-            f"scope {self.scope!r} with token {self.token} was lost: {self._claim.lost}",
+            f"scope {self.scope!r} with token {self.token} was lost: {self._lease.lost}",
             next_step=suggested("scope show", self.scope),
         )
 
 
-class Leader(Holding):
+class Leader(LeaseView):
     """One acquisition of a scope. Await its methods on the event loop that acquired it."""
 
     _saves = 0
@@ -74,7 +74,7 @@ class Leader(Holding):
         """Call before each piece of work: waits while the lease is in jeopardy. Raises :class:`LeaseLost`."""
         await asyncio.sleep(0)  # Lets renewals run even if the caller awaits nothing else.
         while (state := self.state) is LeaseState.JEOPARDY:
-            await self._claim.changed()
+            await self._lease.changed()
         if state is LeaseState.LOST:
             raise self._loss()
 
@@ -87,64 +87,64 @@ class Leader(Holding):
         given: object = checkpoint
         if not isinstance(given, bytes) or len(given) > CHECKPOINT_BYTES_MAX:
             raise CommandInvalid(f"a checkpoint is a bytes object of at most {CHECKPOINT_BYTES_MAX} bytes")
-        claim, backoff = self._claim, Backoff(self._session.randomness)
+        lease, backoff = self._lease, Backoff(self._session.randomness)
         self._saves = sequence = self._saves + 1
-        request = SaveCheckpoint(self._session.secret, claim.number, claim.token, sequence, checkpoint)
+        request = SaveCheckpoint(self._session.secret, lease.number, lease.token, sequence, checkpoint)
         while True:
             try:
                 await self._session.ask(request)
                 break
             except FencepostError as error:
                 if isinstance(error, LeaseLost):
-                    claim.lost = claim.lost or "its lease has expired"
+                    lease.lost = lease.lost or "its lease has expired"
                 if self.state is LeaseState.LOST:
                     raise self._loss() from error
                 if error.outcome is Outcome.REFUSED:
                     raise
             await asyncio.sleep(backoff.next_s())
         if sequence > self._saved:
-            self._saved, claim.checkpoint = sequence, checkpoint
+            self._saved, lease.checkpoint = sequence, checkpoint
 
 
 class Campaign:
     """Waits for a scope, cancels the body if it is lost, and releases it after the body has ended."""
 
-    def __init__(self, session: Callable[[], Session], terms: Terms, answer_timeout_s: float) -> None:
-        """``answer_timeout_s`` limits a single try (``terms.timeout_s`` of 0)."""
+    def __init__(self, session: Callable[[], Session], options: LeaseOptions, answer_timeout_s: float) -> None:
+        """``answer_timeout_s`` limits a single try (``options.timeout_s`` of 0)."""
         self._session = session
-        self._terms = terms
-        self._timeout_s = answer_timeout_s if terms.timeout_s == 0 else terms.timeout_s
+        self._options = options
+        self._timeout_s = answer_timeout_s if options.timeout_s == 0 else options.timeout_s
         self._task: asyncio.Task[Any] | None = None
 
     async def acquire(self, owner: object = None) -> Leader:
-        session, terms = self._session(), self._terms
-        claim = session.request(terms, owner)
+        session, options = self._session(), self._options
+        lease = session.request(options, owner)
         try:
             async with nullcontext() if self._timeout_s is None else asyncio.timeout(self._timeout_s):
                 while True:
-                    if not claim.token and not claim.lost:
-                        await claim.changed()
-                    if claim.refusal is not None:
-                        raise claim.refusal
-                    if claim.token and claim.state(session.now_ns()) is not LeaseState.LOST:
-                        return Leader(session, claim)
-                    if terms.timeout_s == 0 and not claim.queued:
+                    if not lease.token and not lease.lost:
+                        await lease.changed()
+                    if lease.refusal is not None:
+                        raise lease.refusal
+                    if lease.token and lease.state(session.now_ns()) is not LeaseState.LOST:
+                        return Leader(session, lease)
+                    if options.timeout_s == 0 and not lease.queued:
                         raise self._held()
-                    await session.release(claim)  # The lease expired before it was used, so queue again.
-                    claim = session.request(terms, owner)
+                    await session.release(lease)  # The lease expired before it was used, so queue again.
+                    lease = session.request(options, owner)
         except BaseException as error:
             failure = session.failure
-            await session.release(claim)
+            await session.release(lease)
             if not isinstance(error, TimeoutError):
                 raise
-            if claim.queued and failure is None:
+            if lease.queued and failure is None:
                 raise self._held() from None
             if failure is not None and failure.outcome is Outcome.RETRY:
                 raise failure from None
             raise NoLeader(f"no leader answered within {self._timeout_s:g} s", next_step="fencepost status") from None
 
     def _held(self) -> ScopeHeld:
-        scope = self._terms.scope
+        scope = self._options.scope
         return ScopeHeld(f"scope {scope!r} has another holder", next_step=suggested("scope show", scope))
 
     async def __aenter__(self) -> Leader:
@@ -154,7 +154,7 @@ class Campaign:
         assert task is not None
         self._leader = await self.acquire(task)
         self._cancelling, self._cancelled = task.cancelling(), False
-        self._leader._claim.on_lost = self._cancel_body
+        self._leader._lease.on_lost = self._cancel_body
         return self._leader
 
     def _cancel_body(self) -> None:
@@ -165,9 +165,9 @@ class Campaign:
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
         assert self._task is not None
         leader = self._leader
-        leader._claim.on_lost = None
+        leader._lease.on_lost = None
         lost = leader.state is LeaseState.LOST
         cancelled_by_loss = self._cancelled and self._task.uncancel() <= self._cancelling
-        await leader._session.release(leader._claim)
+        await leader._session.release(leader._lease)
         if lost and (kind is None or (kind is asyncio.CancelledError and cancelled_by_loss)):
             raise leader._loss() from error

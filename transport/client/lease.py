@@ -30,7 +30,7 @@ class LeaseState(StrEnum):
     """The holder must stop working. A lost lease is never regained."""
 
 
-class Terms(NamedTuple):
+class LeaseOptions(NamedTuple):
     scope: str
     holder: str
     ttl_ms: int
@@ -40,17 +40,21 @@ class Terms(NamedTuple):
     """The TTL less the margin. Renewal is due after a third of it, and jeopardy begins after three quarters."""
 
 
-def terms_of(scope: str, ttl_s: Duration, margin_s: Duration | None, holder: str, timeout_s: Duration | None) -> Terms:
+def lease_options(
+    scope: str, ttl_s: Duration, margin_s: Duration | None, holder: str, timeout_s: Duration | None
+) -> LeaseOptions:
     """Validate the arguments of ``lead``. Raises :class:`CommandInvalid`."""
     ttl, margin, timeout = (s.total_seconds() if isinstance(s, timedelta) else s for s in (ttl_s, margin_s, timeout_s))
     try:
-        return _terms(scope, ttl, margin, holder, timeout, os.getpid())
+        return _options(scope, ttl, margin, holder, timeout, os.getpid())
     except TypeError as error:
         raise CommandInvalid(f"scope and holder are strings, and times are numbers: {error}") from error
 
 
 @lru_cache(maxsize=1024)
-def _terms(scope: str, ttl_s: float, margin_s: float | None, holder: str, timeout_s: float | None, pid: int) -> Terms:
+def _options(
+    scope: str, ttl_s: float, margin_s: float | None, holder: str, timeout_s: float | None, pid: int
+) -> LeaseOptions:
     _check_seconds("ttl_s", ttl_s, TTL_MIN_S, TTL_MAX_S)
     margin_s = ttl_s / 5 if margin_s is None else margin_s
     _check_seconds("margin_s", margin_s, ttl_s * 2 * DRIFT, ttl_s / 2)
@@ -58,7 +62,7 @@ def _terms(scope: str, ttl_s: float, margin_s: float | None, holder: str, timeou
         _check_seconds("timeout_s", timeout_s, 0, float("inf"))
     scope = checked_name("scope", scope)
     holder = checked_name("holder", holder or f"{socket.gethostname()}:{pid}")
-    return Terms(scope, holder, round(ttl_s * 1000), margin_s, timeout_s, int((ttl_s - margin_s) * 1e9))
+    return LeaseOptions(scope, holder, round(ttl_s * 1000), margin_s, timeout_s, int((ttl_s - margin_s) * 1e9))
 
 
 def _check_seconds(name: str, value: object, low: float, high: float) -> None:
@@ -67,8 +71,8 @@ def _check_seconds(name: str, value: object, low: float, high: float) -> None:
 
 
 @dataclass(slots=True, eq=False)
-class Claim:
-    terms: Terms
+class Lease:
+    options: LeaseOptions
     number: int
     owner: object = None
     """The task or thread that asked for it."""
@@ -87,16 +91,16 @@ class Claim:
 
     @property
     def deadline_ns(self) -> int:
-        return self.renewed_ns + self.terms.usable_ns
+        return self.renewed_ns + self.options.usable_ns
 
     @property
     def jeopardy_ns(self) -> int:
-        return self.renewed_ns + self.terms.usable_ns * 3 // 4
+        return self.renewed_ns + self.options.usable_ns * 3 // 4
 
     def state(self, now_ns: int) -> LeaseState:
         """Compute the state from the clock, because timers are late after a process pause. Thread-safe."""
         if not self.lost and now_ns >= self.deadline_ns:
-            self.lost = f"no renewal was confirmed for {self.terms.usable_ns / 1e9:g} s"
+            self.lost = f"no renewal was confirmed for {self.options.usable_ns / 1e9:g} s"
         if self.lost:
             return LeaseState.LOST
         return LeaseState.HELD if now_ns < self.jeopardy_ns else LeaseState.JEOPARDY

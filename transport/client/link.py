@@ -151,7 +151,7 @@ class Endpoint:
         self.listed = listed
         """Given by the user, rather than learned from an answer."""
         self.link: ClientLink | None = None
-        self.said = "not tried"
+        self.last_status = "not tried"
         """The last response or failure, as shown in the ``tried`` list of an error."""
         self.refusal: HandshakeRefused | None = None
         self.busy: Busy | None = None
@@ -162,7 +162,7 @@ class Endpoint:
         """Until this time, do not reconnect or follow hints to this endpoint."""
         self.attempt_since_ns = 0
         self.probed_term: object = None
-        """The term of the status that ``said`` comes from."""
+        """The term of the status that ``last_status`` comes from."""
         self.backoff = Backoff(options.randomness)
         self._attempt: asyncio.Task[ClientLink] | None = None
         self._options = options
@@ -174,7 +174,7 @@ class Endpoint:
 
     def line(self) -> str:
         """This endpoint's line in the ``tried`` list of an error."""
-        return f"{self.address}  {self.said}"
+        return f"{self.address}  {self.last_status}"
 
     def connect(
         self, owner: LinkOwner, finished: Callable[[Endpoint, BaseException | None], None]
@@ -204,7 +204,7 @@ class Endpoint:
                 self.backoff.reset()
                 self.not_before_ns = 0
                 self.refusal = self.busy = None
-                self.said = "up"
+                self.last_status = "up"
             finished(self, error)
 
         attempt.add_done_callback(done)
@@ -215,7 +215,7 @@ class Endpoint:
         self.failures += 1
         self.busy = error if isinstance(error, Busy) else None
         self.refusal = error if isinstance(error, HandshakeRefused) else None
-        self.said = ("refused: " if self.refusal else "") + describe_failure(error)
+        self.last_status = ("refused: " if self.refusal else "") + describe_failure(error)
         self.not_before_ns = self._options.now_ns() + int(self.backoff.next_s() * 1e9)
 
     def abort(self) -> list[asyncio.Future[Any]]:

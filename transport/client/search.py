@@ -165,7 +165,7 @@ class LeaderSearch:
                 link.ping(silent)
 
     @property
-    def owed(self) -> bool:
+    def awaits_answers(self) -> bool:
         """Whether any link has an unanswered request."""
         return any(endpoint.link is not None and endpoint.link.outstanding for endpoint in self.endpoints)
 
@@ -193,7 +193,7 @@ class LeaderSearch:
         self._refresh_at_ns = 0
         if endpoint.probed_term != answer.term:  # Keep the more detailed text from a probe.
             term = f" in term {answer.term}" if answer.term else ""
-            endpoint.said = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
+            endpoint.last_status = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
         if endpoint is not self.endpoints.target or self._hold_until_ns:
             return
         now = self._now()
@@ -270,7 +270,9 @@ class LeaderSearch:
         endpoint = link.endpoint
         role, term, leader = status.get("role"), status.get("term", 0), status.get("leader")
         endpoint.probed_term = term
-        endpoint.said = f"up, {role} in term {term}, " + (f"leader {leader}" if leader else last_leader_of(status))
+        endpoint.last_status = f"up, {role} in term {term}, " + (
+            f"leader {leader}" if leader else last_leader_of(status)
+        )
         link.to_follower = role != "leader"
         link.leader_term = term if role == "leader" else 0
         leads = role == "leader" and all(each.link.leader_term <= term for each in self.endpoints if each.link)

@@ -22,7 +22,7 @@ from ...raft.logs import get_logger
 from ...raft.ports import Randomness
 from ..alarm import Alarm
 from ..backoff import Backoff
-from .lease import Claim, LeaseState, Terms
+from .lease import Lease, LeaseOptions, LeaseState
 from .requests import closed_error
 
 _LOG = get_logger("fencepost.client")
@@ -48,10 +48,10 @@ class LeaderChannel(Protocol):
 
 
 @dataclass(slots=True)
-class _Lane:
-    send: Callable[[list[Claim]], Awaitable[None]]
+class _CallQueue:
+    send: Callable[[list[Lease]], Awaitable[None]]
     pause_max_s: float
-    due: dict[Claim, None] = field(default_factory=dict)
+    due: dict[Lease, None] = field(default_factory=dict)
     running: bool = False
 
 
@@ -67,43 +67,45 @@ class Session:
         """Why the latest call failed, if it did."""
         self.secret = secret
         self._last_number = 0
-        self._claims: dict[int, Claim] = {}
-        self._held: dict[str, Claim] = {}
+        self._leases: dict[int, Lease] = {}
+        self._held: dict[str, Lease] = {}
         self._warned = False
-        self._grants = _Lane(self._grant, 1.0)
-        self._keep_alives = _Lane(self._keep_alive, 0.1)
-        self._revokes = _Lane(self._revoke, 0.2)
-        self._timetable: Timetable[Claim] = Timetable(STEP_NS)
+        self._grants = _CallQueue(self._grant, 1.0)
+        self._keep_alives = _CallQueue(self._keep_alive, 0.1)
+        self._revokes = _CallQueue(self._revoke, 0.2)
+        self._timetable: Timetable[Lease] = Timetable(STEP_NS)
         self._alarm = Alarm(now_ns, self._tick)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._listening = False
 
-    def request(self, terms: Terms, owner: object = None) -> Claim:
+    def request(self, options: LeaseOptions, owner: object = None) -> Lease:
         """Ask for a lease, which is notified once it has a token or is lost. The caller must always release it."""
         if self.closed:
             raise closed_error()
-        if owner and terms.timeout_s is None and (held := self._held.get(terms.scope)) and held.owner is owner:
+        if owner and options.timeout_s is None and (held := self._held.get(options.scope)) and held.owner is owner:
             # Not an error: a pool's thread may have acquired it for another request.
-            _LOG.warning("waiting for a scope that the caller holds: scopes are not reentrant", scope=terms.scope)
+            _LOG.warning(
+                "scope_already_held", reason="scopes are not reentrant, so this may wait forever", scope=options.scope
+            )
         self._last_number += 1
-        claim = self._claims[self._last_number] = Claim(terms, self._last_number, owner)
-        self._enqueue(self._grants, claim)
-        return claim
+        lease = self._leases[self._last_number] = Lease(options, self._last_number, owner)
+        self._enqueue(self._grants, lease)
+        return lease
 
-    async def release(self, claim: Claim) -> None:
+    async def release(self, lease: Lease) -> None:
         """Takes at most ``RELEASE_NS``, and continues in the background if it is cancelled."""
-        self._lose(claim, "it was released")
-        if self.closed or (claim.refusal is not None and not claim.queued):
+        self._lose(lease, "it was released")
+        if self.closed or (lease.refusal is not None and not lease.queued):
             return
-        self._start_release(claim)
-        await (claim.changed() if claim.token else asyncio.wait([claim.changed()], timeout=WITHDRAW_S))
+        self._start_release(lease)
+        await (lease.changed() if lease.token else asyncio.wait([lease.changed()], timeout=WITHDRAW_S))
 
     def close(self) -> list[asyncio.Task[None]]:
         """Lose all leases. They are not released, because their holders may still be working."""
         self.closed = True
         self._alarm.close()
-        for claim in [*self._claims.values(), *self._revokes.due]:
-            self._refuse(claim, closed_error())
+        for lease in [*self._leases.values(), *self._revokes.due]:
+            self._refuse(lease, closed_error())
         for task in self._tasks:
             task.cancel()
         return list(self._tasks)
@@ -122,89 +124,92 @@ class Session:
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
 
-    def _enqueue(self, lane: _Lane, claim: Claim) -> None:
-        lane.due[claim] = None
-        if not lane.running:
-            lane.running = True
-            self._spawn(self._drain(lane))
+    def _enqueue(self, queue: _CallQueue, lease: Lease) -> None:
+        queue.due[lease] = None
+        if not queue.running:
+            queue.running = True
+            self._spawn(self._drain(queue))
 
-    async def _drain(self, lane: _Lane) -> None:
-        backoff = Backoff(self.randomness, most_s=lane.pause_max_s)
+    async def _drain(self, queue: _CallQueue) -> None:
+        backoff = Backoff(self.randomness, most_s=queue.pause_max_s)
         since_ns = self.now_ns()
         try:
-            while lane.due:
+            while queue.due:
                 try:
-                    await lane.send(list(islice(lane.due, BATCH_MAX)))
+                    await queue.send(list(islice(queue.due, BATCH_MAX)))
                 except FencepostError as error:
                     outage = isinstance(error, NoEndpoint) or self.now_ns() - since_ns >= ATTEMPT_S * 1e9
                     if outage and not self._warned:
                         self._warned = True
-                        _LOG.warning("lease call failed, retrying", code=error.code, reason=error.message)
+                        _LOG.warning("lease_call_retrying", code=error.code, reason=error.message)
                     self.failure = error
                     await asyncio.sleep(backoff.next_s())
                 else:
                     self.failure, self._warned, since_ns = None, False, self.now_ns()
                     backoff.reset()
         finally:
-            lane.running = False
+            queue.running = False
 
-    async def _grant(self, claims: list[Claim]) -> None:
-        claims = [claim for claim in claims if not claim.lost]
-        rows = [(c.number, c.terms.scope, c.terms.ttl_ms, c.terms.holder, c.terms.timeout_s != 0) for c in claims]
+    async def _grant(self, leases: list[Lease]) -> None:
+        leases = [lease for lease in leases if not lease.lost]
+        rows = [
+            (each.number, each.options.scope, each.options.ttl_ms, each.options.holder, each.options.timeout_s != 0)
+            for each in leases
+        ]
         sent_ns = self.now_ns()
         try:
             reply = await self.ask(GrantLeases(self.secret, rows))
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
-            if len(claims) > 1:  # A scope that this client may not lead must not fail the others.
-                await self._grant(claims[: len(claims) // 2])
-                await self._grant(claims[len(claims) // 2 :])
-            elif claims:
-                self._refuse(claims[0], error)
+            if len(leases) > 1:  # A scope that this client may not lead must not fail the others.
+                await self._grant(leases[: len(leases) // 2])
+                await self._grant(leases[len(leases) // 2 :])
+            elif leases:
+                self._refuse(leases[0], error)
             return
-        for claim in claims:
-            if claim.lost:  # The lease was released during this call, and the release may have overtaken the grant.
-                self._start_release(Claim(claim.terms, claim.number, queued=True))
-        self._confirm(claims, reply, sent_ns)
-        for claim in claims:
-            self._grants.due.pop(claim, None)
-            if claim.has_news and not claim.lost:
-                self._enqueue(self._keep_alives, claim)
+        for lease in leases:
+            if lease.lost:  # The lease was released during this call, and the release may have overtaken the grant.
+                self._start_release(Lease(lease.options, lease.number, queued=True))
+        self._confirm(leases, reply, sent_ns)
+        for lease in leases:
+            self._grants.due.pop(lease, None)
+            if lease.has_news and not lease.lost:
+                self._enqueue(self._keep_alives, lease)
         if not self._listening:
             self._listening = True
             self._spawn(self._listen())
 
-    async def _keep_alive(self, claims: list[Claim]) -> None:
+    async def _keep_alive(self, leases: list[Lease]) -> None:
         due = self._keep_alives.due
-        for claim in claims:
-            del due[claim]  # Remove it before the call, so that a change during the call triggers another renewal.
-        timeout_s = min(min(claim.terms.usable_ns for claim in claims) / 3e9, ATTEMPT_S)
+        for lease in leases:
+            del due[lease]  # Remove it before the call, so that a change during the call triggers another renewal.
+        timeout_s = min(min(lease.options.usable_ns for lease in leases) / 3e9, ATTEMPT_S)
         sent_ns = self.now_ns()
         try:
-            reply = await self.ask(RenewLeases(self.secret, [(c.number, c.token) for c in claims]), timeout_s)
+            reply = await self.ask(RenewLeases(self.secret, [(each.number, each.token) for each in leases]), timeout_s)
         except FencepostError as error:
-            for claim in claims:
-                if error.outcome is Outcome.REFUSED and not claim.token and not claim.lost:
-                    self._refuse(claim, error)
-            self._keep_alives.due = {claim: None for claim in claims if not claim.lost} | due
+            for lease in leases:
+                if error.outcome is Outcome.REFUSED and not lease.token and not lease.lost:
+                    self._refuse(lease, error)
+            self._keep_alives.due = {lease: None for lease in leases if not lease.lost} | due
             raise
-        self._confirm(claims, reply, sent_ns)
+        self._confirm(leases, reply, sent_ns)
 
-    async def _revoke(self, claims: list[Claim]) -> None:
+    async def _revoke(self, leases: list[Lease]) -> None:
         try:
-            await self.ask(RevokeLeases(self.secret, [claim.number for claim in claims]))
+            await self.ask(RevokeLeases(self.secret, [lease.number for lease in leases]))
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
-        for claim in claims:
-            self._released(claim)
+        for lease in leases:
+            self._released(lease)
 
     async def _listen(self) -> None:
         """Long-poll the leader, and renew a lease as soon as it changes instead of at its next regular renewal."""
         backoff = Backoff(self.randomness)
         try:
-            while self._claims:
+            while self._leases:
                 try:
                     numbers = (await self.ask(WaitForLeases(self.secret), WAIT_S + ATTEMPT_S)).leases
                     backoff.reset()
@@ -212,82 +217,82 @@ class Session:
                     await asyncio.sleep(backoff.next_s())
                     # A change may have been missed, so renew all leases, including held ones. The cluster may have been
                     # restored from a backup that lacks a lease, and could grant its scope to another client.
-                    numbers = [claim.number for claim in self._claims.values() if claim.queued]
+                    numbers = [lease.number for lease in self._leases.values() if lease.queued]
                 for number in numbers:
-                    if (claim := self._claims.get(number)) and claim.queued:
-                        self._enqueue(self._keep_alives, claim)
-                    elif claim:
-                        claim.has_news = True  # Renewing now could overtake the reply to its request.
+                    if (lease := self._leases.get(number)) and lease.queued:
+                        self._enqueue(self._keep_alives, lease)
+                    elif lease:
+                        lease.has_news = True  # Renewing now could overtake the reply to its request.
         finally:
             self._listening = False
 
     # -- the state of leases ------------------------------------------------------------------------
 
-    def _confirm(self, claims: list[Claim], reply: Reports, sent_ns: int) -> None:
+    def _confirm(self, leases: list[Lease], reply: Reports, sent_ns: int) -> None:
         now = self.now_ns()
         reports = {report[0]: report for report in reply.leases}
-        for claim in claims:
-            if claim.number not in self._claims:
+        for lease in leases:
+            if lease.number not in self._leases:
                 continue
-            report = reports.get(claim.number)
-            if claim.token and claim.state(now) is LeaseState.LOST:
-                self._lose(claim, claim.lost)
+            report = reports.get(lease.number)
+            if lease.token and lease.state(now) is LeaseState.LOST:
+                self._lose(lease, lease.lost)
             elif report is None:
-                self._renewed(claim, sent_ns)
+                self._renewed(lease, sent_ns)
             else:
-                self._reported(claim, report, sent_ns, now)
+                self._reported(lease, report, sent_ns, now)
 
-    def _reported(self, claim: Claim, report: Any, sent_ns: int, now: int) -> None:
+    def _reported(self, lease: Lease, report: Any, sent_ns: int, now: int) -> None:
         _, standing, token, checkpoint = report
         if standing == Standing.FULL:
-            self._refuse(claim, Busy(token, next_step="fencepost scope list"))
-        elif standing not in (Standing.HELD, Standing.WAITING) or claim.token not in ("", token):
-            self._lose(claim, _REASONS.get(standing, "its lease has expired"))
+            self._refuse(lease, Busy(token, next_step="fencepost scope list"))
+        elif standing not in (Standing.HELD, Standing.WAITING) or lease.token not in ("", token):
+            self._lose(lease, _REASONS.get(standing, "its lease has expired"))
         else:
-            self._renewed(claim, sent_ns)
+            self._renewed(lease, sent_ns)
             # A grant that arrives late is not used until a renewal has confirmed it.
-            if token and not claim.token and now < claim.jeopardy_ns:
-                claim.token, claim.checkpoint = token, checkpoint
-                self._held[claim.terms.scope] = claim
-                claim.notify()
+            if token and not lease.token and now < lease.jeopardy_ns:
+                lease.token, lease.checkpoint = token, checkpoint
+                self._held[lease.options.scope] = lease
+                lease.notify()
 
-    def _renewed(self, claim: Claim, sent_ns: int) -> None:
-        claim.queued = True
-        claim.renewed_ns = sent_ns
-        interval_ns = claim.terms.usable_ns // 3
+    def _renewed(self, lease: Lease, sent_ns: int) -> None:
+        lease.queued = True
+        lease.renewed_ns = sent_ns
+        interval_ns = lease.options.usable_ns // 3
         due_ns = sent_ns + interval_ns
         # Round the time down, so that several leases are renewed in one call.
-        self._schedule(claim, due_ns - due_ns % (interval_ns // 8))
-        if claim.token:
-            claim.notify()
+        self._schedule(lease, due_ns - due_ns % (interval_ns // 8))
+        if lease.token:
+            lease.notify()
 
-    def _refuse(self, claim: Claim, error: FencepostError) -> None:
-        claim.refusal = error
-        self._lose(claim, error.message)
+    def _refuse(self, lease: Lease, error: FencepostError) -> None:
+        lease.refusal = error
+        self._lose(lease, error.message)
 
-    def _lose(self, claim: Claim, reason: str) -> None:
-        claim.lost = claim.lost or reason
-        if self._claims.pop(claim.number, None) is not None:
-            self._timetable.discard(claim)
-            self._grants.due.pop(claim, None)
-            self._keep_alives.due.pop(claim, None)
-            if self._held.get(claim.terms.scope) is claim:
-                del self._held[claim.terms.scope]
-            if claim.on_lost is not None:
-                claim.on_lost()
-        claim.notify()
+    def _lose(self, lease: Lease, reason: str) -> None:
+        lease.lost = lease.lost or reason
+        if self._leases.pop(lease.number, None) is not None:
+            self._timetable.discard(lease)
+            self._grants.due.pop(lease, None)
+            self._keep_alives.due.pop(lease, None)
+            if self._held.get(lease.options.scope) is lease:
+                del self._held[lease.options.scope]
+            if lease.on_lost is not None:
+                lease.on_lost()
+        lease.notify()
 
-    def _start_release(self, claim: Claim) -> None:
-        self._enqueue(self._revokes, claim)
-        self._schedule(claim, self.now_ns() + RELEASE_NS)
+    def _start_release(self, lease: Lease) -> None:
+        self._enqueue(self._revokes, lease)
+        self._schedule(lease, self.now_ns() + RELEASE_NS)
 
-    def _released(self, claim: Claim) -> None:
-        self._revokes.due.pop(claim, None)
-        self._timetable.discard(claim)
-        claim.notify()
+    def _released(self, lease: Lease) -> None:
+        self._revokes.due.pop(lease, None)
+        self._timetable.discard(lease)
+        lease.notify()
 
-    def _schedule(self, claim: Claim, at_ns: int) -> None:
-        self._timetable.set(claim, at_ns)
+    def _schedule(self, lease: Lease, at_ns: int) -> None:
+        self._timetable.set(lease, at_ns)
         if at_ns < self._alarm.at_ns:
             self._set_alarm()
 
@@ -296,16 +301,16 @@ class Session:
 
     def _tick(self) -> None:
         now = self.now_ns()
-        for claim in self._timetable.take_due(now, BATCH_MAX):
-            if claim in self._revokes.due:
-                claim.notify()
-                if not claim.queued:  # Otherwise attempts during an outage would accumulate without limit.
-                    self._released(claim)
-            elif claim.token and claim.state(now) is LeaseState.LOST:
-                self._lose(claim, claim.lost)
+        for lease in self._timetable.take_due(now, BATCH_MAX):
+            if lease in self._revokes.due:
+                lease.notify()
+                if not lease.queued:  # Otherwise attempts during an outage would accumulate without limit.
+                    self._released(lease)
+            elif lease.token and lease.state(now) is LeaseState.LOST:
+                self._lose(lease, lease.lost)
             else:
-                self._enqueue(self._keep_alives, claim)
-                if claim.token:
-                    self._timetable.set(claim, claim.deadline_ns)
-        if self._claims or self._revokes.due:
+                self._enqueue(self._keep_alives, lease)
+                if lease.token:
+                    self._timetable.set(lease, lease.deadline_ns)
+        if self._leases or self._revokes.due:
             self._set_alarm()

@@ -11,27 +11,27 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from ...raft.core.errors import TransportError
-from .holder import Campaign, Holding, Leader
+from .holder import Campaign, Leader, LeaseView
 from .lease import LeaseState
 
 Submit = Callable[[Coroutine[Any, Any, Any]], Future[Any]]
 
 
-class SyncLeader(Holding):
+class SyncLeader(LeaseView):
     """:class:`Leader` without ``await``. A thread cannot be cancelled, so call :meth:`ready` between pieces of work."""
 
     def __init__(self, leader: Leader, submit: Submit) -> None:
-        super().__init__(leader._session, leader._claim)
+        super().__init__(leader._session, leader._lease)
         self._leader = leader
         self._submit = submit
         self._pid = os.getpid()
         self._lost = threading.Event()
-        self._claim.on_lost = self._lost.set
+        self._lease.on_lost = self._lost.set
 
     @property
     def state(self) -> LeaseState:
         if self._pid != os.getpid():
-            self._claim.lost = "it belongs to the process that this one was forked from"
+            self._lease.lost = "it belongs to the process that this one was forked from"
         return super().state
 
     def ready(self) -> None:
@@ -70,7 +70,7 @@ def lead_blocking(campaign: Campaign, submit: Submit) -> Iterator[SyncLeader]:
             task.cancel()
         for result in await asyncio.gather(*acquiring, return_exceptions=True):
             if isinstance(result, Leader):
-                await result._session.release(result._claim)
+                await result._session.release(result._lease)
 
     try:
         leader: SyncLeader = submit(acquire()).result()

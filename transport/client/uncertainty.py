@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ...raft.core.errors import FencepostError, OperationIdReused, OutcomeUnknown, ResultLost, WrongState
 
-_VERDICTS = (OperationIdReused, ResultLost, WrongState, OutcomeUnknown)
+_COVERS_ALL_TRIES = (OperationIdReused, ResultLost, WrongState, OutcomeUnknown)
 
 
 def after_unknown(unknown: OutcomeUnknown | None, later: FencepostError) -> FencepostError:
@@ -16,7 +16,7 @@ def after_unknown(unknown: OutcomeUnknown | None, later: FencepostError) -> Fenc
     Most errors describe only the try that received them: a missing right, a limit or an expired id says nothing about
     what an earlier try did. Only an error about the command itself covers all tries.
     """
-    if unknown is None or isinstance(later, _VERDICTS):
+    if unknown is None or isinstance(later, _COVERS_ALL_TRIES):
         return later
     tried = [*unknown.tried, f"a later try failed with {later.code}: {later.message}"]
     error = OutcomeUnknown(unknown.message, tried=tried, next_step=unknown.next_step)

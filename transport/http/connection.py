@@ -349,7 +349,7 @@ class HttpConnection(HttpToolsProtocol):
         except ClientDisconnect:
             pass
         except Exception as error:  # A handler bug must not end the node or the connection.
-            _LOG.error("http handler raised", method=scope["method"], path=scope["path"], exc_info=error)
+            _LOG.error("http_handler_failed", method=scope["method"], path=scope["path"], exc_info=error)
             if not self.cycle.response_started:
                 await problem(500, "INTERNAL", f"{type(error).__name__} while answering")(scope, receive, send)
 

@@ -9,7 +9,7 @@ from ...raft.api.status import Check
 from .messages import HttpAnswer, json_answer, problem
 
 
-class Standing(NamedTuple):
+class LeaderInfo(NamedTuple):
     node: str
     term: int
     leader: str
@@ -21,22 +21,22 @@ class Standing(NamedTuple):
 
 
 class NodeView(Protocol):
-    def standing(self) -> Standing: ...
+    def leader_info(self) -> LeaderInfo: ...
 
     def checks(self) -> Mapping[str, Check]: ...
 
 
-class Gateway:
+class Probes:
     def __init__(self, view: NodeView) -> None:
         self._view = view
 
     def answer(self, path: str) -> HttpAnswer:
-        standing = self._view.standing()
+        leader_info = self._view.leader_info()
         if path == "/livez":
             # Answering shows that the loop runs. No quorum is required: a restart would not restore one.
-            return json_answer({"live": True, "node": standing.node})
+            return json_answer({"live": True, "node": leader_info.node})
         if path == "/leader":
-            return _leader(standing)
+            return _leader(leader_info)
         if path == "/readyz":
             return self._ready("")
         if path.startswith("/readyz/"):
@@ -56,16 +56,18 @@ class Gateway:
         return json_answer({"ready": True, "checks": told})
 
 
-def _leader(standing: Standing) -> HttpAnswer:
-    if standing.leads:
-        return json_answer({"leader": standing.leader, "term": standing.term, "address": standing.leader_address})
-    if not standing.leader or standing.leader == standing.node:
-        return problem(503, "NO_LEADER", "this node knows of no confirmed leader", term=standing.term)
+def _leader(leader_info: LeaderInfo) -> HttpAnswer:
+    if leader_info.leads:
+        return json_answer(
+            {"leader": leader_info.leader, "term": leader_info.term, "address": leader_info.leader_address}
+        )
+    if not leader_info.leader or leader_info.leader == leader_info.node:
+        return problem(503, "NO_LEADER", "this node knows of no confirmed leader", term=leader_info.term)
     return problem(
         503,
         "NOT_LEADER",
-        f"{standing.leader} leads",
-        leader=standing.leader,
-        term=standing.term,
-        address=standing.leader_address,
+        f"{leader_info.leader} leads",
+        leader=leader_info.leader,
+        term=leader_info.term,
+        address=leader_info.leader_address,
     )

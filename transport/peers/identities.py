@@ -25,7 +25,7 @@ from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_
 _log = get_logger("fencepost.transport")
 
 
-class Acquaintances:
+class PeerIdentities:
     """``remember_instance(node_id, instance_id)`` persists a new instance before the peer is admitted. ``on_failure``
     is called if that fails with a disk error.
     """
@@ -43,7 +43,7 @@ class Acquaintances:
         self._on_failure = on_failure
         self._processes: dict[tuple[str, str], tuple[int, str]] = {}
         """By node and instance: the highest boot number seen, and its process."""
-        self._told: set[tuple[str, str]] = set()
+        self._reported: set[tuple[str, str]] = set()
         self._connections: dict[str, list[FramedConnection]] = {}
         """By node: the connections on which its current process was admitted."""
         self._copies: dict[str, set[str]] = {}
@@ -53,14 +53,14 @@ class Acquaintances:
         self.retired: frozenset[str] = frozenset()
         """The ids of former members."""
 
-    def welcomed(self, peer: str, welcome: Welcome) -> None:
+    def check_welcome(self, peer: str, welcome: Welcome) -> None:
         """Check a peer that this node dialled. Raises :class:`HandshakeRefused` or a storage error."""
         check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
         self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
         self._check_level(welcome)
         self._remember(peer, welcome.instance_id)
 
-    def greeted(self, hello: Hello) -> None:
+    def check_hello(self, hello: Hello) -> None:
         """Check a peer that dialled this node. Raises the same errors as ``check_welcome``."""
         check_peer_hello(
             self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
@@ -96,9 +96,9 @@ class Acquaintances:
             # A supervisor may restart the copy while the original is down.
             raise TransportError(f"node {peer} has been copied; only the process at its configured address is admitted")
 
-    def _alarm(self, peer: str, process: str, error: DirectoryCopied) -> DirectoryCopied:
-        if (peer, process) not in self._told:
-            self._told.add((peer, process))
+    def _report_copy(self, peer: str, process: str, error: DirectoryCopied) -> DirectoryCopied:
+        if (peer, process) not in self._reported:
+            self._reported.add((peer, process))
             _log.error("directory_copied", peer=peer, reason=error.message, next_step=error.next_step)
         return error
 
@@ -110,7 +110,7 @@ class Acquaintances:
                 f"node {peer} is already running; process {process} was started on a copy of its data directory",
                 next_step="delete the copy; to move a node, stop it before copying its directory",
             )
-            raise self._alarm(peer, process, running)
+            raise self._report_copy(peer, process, running)
         known = self._processes.get((peer, instance_id))
         if known is None or boot > known[0]:
             self._check_restart(peer, process, dialled=dialled)
@@ -127,7 +127,7 @@ class Acquaintances:
                 next_step=f"stop every process of {peer}, and keep the directory that was written to last; "
                 "fencepost explain DIRECTORY_COPIED",
             )
-            raise self._alarm(peer, process, error)
+            raise self._report_copy(peer, process, error)
 
     def _remember(self, peer: str, instance_id: str) -> None:
         if self._known_instances.get(peer) == instance_id:

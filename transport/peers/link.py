@@ -25,7 +25,7 @@ from ..tls.credentials import NodeCredentials
 from ..tls.node import NodeTls
 from ..wire.codec import MESSAGE_TYPES, FrameType, Hello, Welcome, error_of
 from ..wire.handshake import LocalNode, hello_to_peer
-from .send_queues import OutgoingLanes, Wire
+from .send_queues import SendQueues, Wire
 
 _log = get_logger("fencepost.transport")
 
@@ -50,8 +50,8 @@ class PeerLimits(NamedTuple):
     handshake_sweeps: int = 6
     """Ping intervals allowed for an incoming handshake."""
 
-    def lanes(self, wire: Wire) -> OutgoingLanes:
-        return OutgoingLanes(wire, bytes_max=self.queue_bytes_max, count_max=self.queue_count_max)
+    def queues(self, wire: Wire) -> SendQueues:
+        return SendQueues(wire, bytes_max=self.queue_bytes_max, count_max=self.queue_count_max)
 
 
 class LinkStatus(NamedTuple):
@@ -76,7 +76,7 @@ class LinkOwner(Protocol):
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         """Check the peer. Raises :class:`HandshakeRefused`."""
 
-    def told(self, error: FencepostError) -> None:
+    def handshake_refused(self, error: FencepostError) -> None:
         """The peer refused this node's handshake."""
 
     def link_broke(self, peer: str) -> None:
@@ -93,7 +93,7 @@ class DialledConnection(OutgoingConnection):
         hello = hello_to_peer(link.owner.node, link.peer, address, unexpected=address != link.known[-1])
         super().__init__(hello, link.limits.write_buffer_bytes)
         self._link = link
-        self.lanes = link.limits.lanes(self)
+        self.queues = link.limits.queues(self)
 
     def received(self, frame_type: int, body: Any) -> None:
         if self.ready.done():
@@ -103,7 +103,7 @@ class DialledConnection(OutgoingConnection):
             return
         self.handshake(frame_type, body, self._welcomed)
         if frame_type == FrameType.REFUSE:
-            self._link.owner.told(error_of(body))
+            self._link.owner.handshake_refused(error_of(body))
 
     def _welcomed(self, body: Welcome) -> None:
         self._link.owner.welcomed(self._link.peer, body, self)
@@ -113,10 +113,10 @@ class DialledConnection(OutgoingConnection):
         self._link.takes_clocks = body.clocks
 
     def drained(self) -> None:
-        self.lanes.drained()
+        self.queues.drained()
 
     def ponged(self, number: int) -> None:
-        self.lanes.ponged(number)
+        self.queues.ponged(number)
 
     def ended(self) -> None:
         super().ended()
@@ -160,14 +160,14 @@ class PeerLink:
         self._resolver = resolver
         self._since_ns = now_ns()
         self._backoff = Backoff(randomness, first_s=limits.backoff_first_s, most_s=limits.backoff_most_s)
-        self._hurry = asyncio.Event()
+        self._retry_now = asyncio.Event()
         self.task = asyncio.create_task(self.run(), name=f"fencepost-peer-{peer}")
 
     def send(self, frame: bytes, *, heartbeat: bool) -> None:
         connection = self.connection
         if connection is None:
             self.dropped += 1
-        elif lost := connection.lanes.send(frame, heartbeat=heartbeat):
+        elif lost := connection.queues.send(frame, heartbeat=heartbeat):
             self.dropped += lost
             self.last_error = f"{lost} messages dropped: {self.peer} does not read"
             self.owner.link_broke(self.peer)
@@ -175,7 +175,7 @@ class PeerLink:
     def send_bulk(self, frame: bytes) -> None:
         """Send a snapshot chunk at low priority."""
         connection = self.connection
-        self.dropped += 1 if connection is None else connection.lanes.send_bulk(frame)
+        self.dropped += 1 if connection is None else connection.queues.send_bulk(frame)
 
     def sweep(self) -> None:
         """One ping interval has passed."""
@@ -187,45 +187,45 @@ class PeerLink:
             connection.abort(f"{silent} pings in a row without an answer")
         elif not connection.full:
             # A ping would only add to a full buffer.
-            connection.lanes.ping()
+            connection.queues.ping()
 
     def stop(self, why: str) -> DialledConnection | None:
         """Cancel the task. Returns the connection that is still flushing, if any, which the caller must sweep."""
         connection, self.connection = self.connection, None
         self.task.cancel()
         if connection is not None:
-            self.dropped += connection.lanes.clear()
+            self.dropped += connection.queues.clear()
             connection.finish(why)
             _log.info("peer_lost", peer=self.peer, address=self.address, reason=why)
         return connection
 
-    def succeed(self, before: PeerLink) -> None:
+    def take_over_from(self, before: PeerLink) -> None:
         """Take over from the link to the peer's previous address."""
         self.client_address = before.client_address
         self.dropped = before.dropped
         self.advertised = before.advertised
 
-    def hurry(self) -> None:
+    def skip_backoff(self) -> None:
         """Skip the backoff, because the peer is probably reachable now."""
         if self.connection is None:
-            self._hurry.set()
+            self._retry_now.set()
 
     async def run(self) -> None:
         """Connect and reconnect until cancelled."""
         try:
             while True:
-                self._hurry.clear()
+                self._retry_now.clear()
                 if (connection := await self._connect()) is not None:
                     connected_ns = self._now()
                     self._backoff.reset()
                     # Cancelling this task must not cancel the future for other waiters.
                     await asyncio.shield(connection.over)
-                    self._hurry.clear()
+                    self._retry_now.clear()
                     if self._now() - connected_ns > self.limits.backoff_first_s * 1e9:
                         continue  # Find out at once whether the peer's process has died.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._backoff.next_s()):
-                        await self._hurry.wait()
+                        await self._retry_now.wait()
         finally:
             if self.connection is not None:
                 self.connection.abort("this node is closing")
@@ -281,7 +281,7 @@ class PeerLink:
             return
         self.connection = None
         self._since_ns = self._now()
-        self.dropped += connection.lanes.clear()
+        self.dropped += connection.queues.clear()
         self.last_error = f"connection lost ({connection.why})"
         _log.info("peer_lost", peer=self.peer, address=self.address, reason=connection.why)
         self.owner.link_broke(self.peer)
@@ -293,6 +293,6 @@ class PeerLink:
             client_address=self.client_address,
             since_ns=self._since_ns,
             dropped=self.dropped,
-            queued_bytes=0 if connection is None else connection.lanes.queued_bytes + connection.waiting_bytes,
+            queued_bytes=0 if connection is None else connection.queues.queued_bytes + connection.waiting_bytes,
             last_error=self.last_error,
         )

@@ -23,7 +23,7 @@ from ..server import Port
 from ..tls.node import NodeTls
 from ..wire.codec import Hello, Welcome, encode_message
 from ..wire.handshake import AlreadyRunning, LocalNode, NotAMember
-from .identities import Acquaintances
+from .identities import PeerIdentities
 from .link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .port import PeerConnection
 
@@ -40,7 +40,7 @@ class PeerTransport:
     """Sends and receives Raft messages (:class:`fencepost.raft.ports.Transport`).
 
     ``listen`` and the values of ``peers`` are ``host:port``; an invalid peer address raises
-    :class:`ConfigurationError`. For the instance arguments, see :class:`Acquaintances`. ``on_failure`` receives errors
+    :class:`ConfigurationError`. For the instance arguments, see :class:`PeerIdentities`. ``on_failure`` receives errors
     that are fatal to the node, such as a crashed link task or a failed disk.
     """
 
@@ -68,7 +68,7 @@ class PeerTransport:
         self.node = node._replace(client_address=client_address, explicit=node.peer_address not in ("", listen))
         self.handler = handler
         self.tls = tls
-        self._acquaintances = Acquaintances(node, known_instances or {}, remember_instance, on_failure)
+        self._identities = PeerIdentities(node, known_instances or {}, remember_instance, on_failure)
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._set_addresses(peers, {})
         self._randomness = randomness if randomness is not None else SystemRandomness()
@@ -244,7 +244,7 @@ class PeerTransport:
             return
         before = self._addresses
         self._set_addresses(addresses, recorded or {})
-        known = self._acquaintances
+        known = self._identities
         if retired is None:
             known.retired = (known.retired | set(before)) - set(self._addresses)
         else:
@@ -259,10 +259,10 @@ class PeerTransport:
         for peer, now in self._addresses.items():
             link = self._links.get(peer) or self._dial(peer, now)
             if peer in stopped:
-                link.succeed(stopped[peer])
+                link.take_over_from(stopped[peer])
             elif link.known != now:
                 link.known = now
-                link.hurry()
+                link.skip_backoff()
         for peer, connection in list(self._arrived.items()):
             if peer in known.retired and peer not in self._addresses:
                 connection.abort(f"{peer} was removed from the cluster")
@@ -282,19 +282,19 @@ class PeerTransport:
             for peer, address in addresses.items()
             if peer != self.node.node_id
         }
-        self._acquaintances.peers = self._addresses.keys()
+        self._identities.peers = self._addresses.keys()
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
-        self._acquaintances.welcomed(peer, welcome)
-        self._acquaintances.admitted(peer, connection)
+        self._identities.check_welcome(peer, welcome)
+        self._identities.admitted(peer, connection)
 
     def greeted(self, hello: Hello) -> None:
-        self._acquaintances.greeted(hello)
+        self._identities.check_hello(hello)
         error = self._turned_away.pop(hello.node_id, None)
         if error is not None:
             raise error
 
-    def told(self, error: FencepostError) -> None:
+    def handshake_refused(self, error: FencepostError) -> None:
         if isinstance(error, AcknowledgedLost | AlreadyRunning | LevelUnsupported) and self._on_failure is not None:
             # This node is too old, or has lost state that others rely on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
@@ -311,7 +311,7 @@ class PeerTransport:
             arrived.abort(error.message)
 
     def arrived(self, connection: PeerConnection) -> None:
-        self._acquaintances.admitted(connection.peer, connection)
+        self._identities.admitted(connection.peer, connection)
         before = self._arrived.get(connection.peer)
         self._arrived[connection.peer] = connection
         if before is not None:
@@ -321,7 +321,7 @@ class PeerTransport:
         if link is not None:
             link.client_address = connection.client_address
             link.hello = connection.hello
-            link.hurry()
+            link.skip_backoff()
 
     def departed(self, connection: PeerConnection) -> None:
         if self._arrived.get(connection.peer) is connection:

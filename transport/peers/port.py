@@ -13,7 +13,7 @@ from ..server import AcceptedConnection, Port
 from ..wire.codec import MESSAGE_TYPES, FrameType, Hello
 from ..wire.handshake import welcome_to_peer
 from .link import LinkOwner, PeerLimits
-from .send_queues import OutgoingLanes
+from .send_queues import SendQueues
 
 
 class ArrivalOwner(LinkOwner, Protocol):
@@ -36,7 +36,7 @@ class PeerConnection(AcceptedConnection):
         self._owner = owner
         self._receive = owner.handler.receive
         self._limits = limits
-        self._lanes: OutgoingLanes | None = None
+        self._queues: SendQueues | None = None
         """Created by the first send."""
         self.peer = ""
         self.client_address = ""
@@ -70,34 +70,34 @@ class PeerConnection(AcceptedConnection):
 
     def send(self, frame: bytes, *, heartbeat: bool) -> None:
         """Send to the peer on the connection that it dialled."""
-        if self._way_back().send(frame, heartbeat=heartbeat):
+        if self._reply_queues().send(frame, heartbeat=heartbeat):
             self._owner.link_broke(self.peer)
 
     def send_bulk(self, frame: bytes) -> None:
-        self._way_back().send_bulk(frame)
+        self._reply_queues().send_bulk(frame)
 
-    def _way_back(self) -> OutgoingLanes:
-        if self._lanes is None:
-            self._lanes = self._limits.lanes(self)
+    def _reply_queues(self) -> SendQueues:
+        if self._queues is None:
+            self._queues = self._limits.queues(self)
             self.limit_writes(self._limits.write_buffer_bytes)
-        return self._lanes
+        return self._queues
 
     def ponged(self, number: int) -> None:
         super().ponged(number)
-        if self._lanes is not None:
-            self._lanes.ponged(number)
+        if self._queues is not None:
+            self._queues.ponged(number)
 
     def overflowed(self) -> None:
-        if self._lanes is None:
+        if self._queues is None:
             self.abort("the peer does not read its pongs")
 
     def drained(self) -> None:
-        if self._lanes is not None:
-            self._lanes.drained()
+        if self._queues is not None:
+            self._queues.drained()
 
     def ended(self) -> None:
         super().ended()
-        if self._lanes is not None:
-            self._lanes.clear()
+        if self._queues is not None:
+            self._queues.clear()
             self._owner.link_broke(self.peer)
         self._owner.departed(self)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Protocol
 
 
-class OutgoingQueue:
+class FrameQueue:
     """A FIFO bounded by bytes and count. An empty queue accepts a frame of any size."""
 
     def __init__(self, *, bytes_max: int, count_max: int) -> None:
@@ -64,12 +64,12 @@ class Wire(Protocol):
     def ping(self, number: int) -> None: ...
 
 
-class OutgoingLanes:
+class SendQueues:
     """Both send queues of one connection. The connection must forward ``drained`` and ``ponged`` to this object."""
 
     def __init__(self, wire: Wire, *, bytes_max: int, count_max: int) -> None:
         self._wire = wire
-        self.urgent = OutgoingQueue(bytes_max=bytes_max, count_max=count_max)
+        self.urgent = FrameQueue(bytes_max=bytes_max, count_max=count_max)
         self._bulk: bytes | None = None
         self._unread_until = 0
         """The number of the ping after the last chunk; 0 once it is answered."""

@@ -141,7 +141,7 @@ class Pong(NamedTuple):
     number: int
 
 
-class Call(NamedTuple):
+class CallBody(NamedTuple):
     request_id: int
     method: str
     parameters: dict[str, Any]
@@ -187,7 +187,7 @@ _BODIES: dict[int, Any] = {
     FrameType.SUBMIT: list[SubmitRequest],
     FrameType.PROPOSE: list[ProposeRequest],
     FrameType.ANSWER: list[Answer],
-    FrameType.CALL: Call,
+    FrameType.CALL: CallBody,
     FrameType.REPLY: Reply,
     FrameType.REPLY_ERROR: ReplyError,
 }
@@ -273,7 +273,7 @@ def encode_answers(answers: list[Answer]) -> bytes:
 
 
 def encode_call(request_id: int, method: str, parameters: dict[str, Any]) -> bytes:
-    return encode_frame(FrameType.CALL, _encode(Call(request_id, method, parameters)))
+    return encode_frame(FrameType.CALL, _encode(CallBody(request_id, method, parameters)))
 
 
 def encode_reply(request_id: int, body: Any) -> bytes:

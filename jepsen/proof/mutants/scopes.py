@@ -7,7 +7,7 @@ from ....raft.coordination.machine import CoordinationMachine
 from ....raft.node.leases.keeper import LeaseKeeper
 from ....raft.node.leases.quorum import Quorum
 from ....runtime.guards.tokens import check_scope
-from ....transport.client.lease import Claim
+from ....transport.client.lease import Lease
 from ....transport.client.session import Session
 from ..schedule import Focus
 from .mutant import Mutant, mutants_of
@@ -67,12 +67,12 @@ FOCUSED: dict[Mutant, Focus] = {
     _mutant(
         "a holder counts from the reply",
         Session._keep_alive,
-        "(claims, reply, sent_ns)",
-        "(claims, reply, self.now_ns())",
+        "(leases, reply, sent_ns)",
+        "(leases, reply, self.now_ns())",
     ): _focus("holder.replies-late"),
     _mutant(
         "a holder relies on being told of its loss",
-        Claim.state,
+        Lease.state,
         "if not self.lost and now_ns >= self.deadline_ns:",
         "if not self.lost:\n        return LeaseState.HELD\n    if False:",
     ): _focus("holder.pause"),

@@ -212,7 +212,7 @@ def test_a_release_during_an_outage_is_delivered_afterwards_and_warns_once(world
     world.clients_cut.clear()
     world.run_for(4 * SECOND)
     assert ask(world, "scope.get", scope="s")["state"] == "free"
-    assert warnings == ["lease call failed, retrying"]
+    assert warnings == ["lease_call_retrying"]
 
 
 def test_only_a_task_that_waits_for_its_own_scope_is_warned(world, warnings):
@@ -228,7 +228,7 @@ def test_only_a_task_that_waits_for_its_own_scope_is_warned(world, warnings):
     assert warnings == []
     first.finish.set()
     world.run_for(MOMENT)
-    assert ["not reentrant" in each for each in warnings] == [True]
+    assert warnings == ["scope_already_held"]
     task.cancel()
     world.run_until(task.done)
     assert process.session._held == {}

@@ -63,7 +63,7 @@ async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thre
             waiter = asyncio.create_task(take(client, ttl_s=3600))
             await queued(client)
             await first.save(b"row 7")
-            assert b"fencepost_scope_waiters 1.0" in scrape(node._begun.composed)[0]
+            assert b"fencepost_scope_waiters 1.0" in scrape(node._started.server)[0]
         second = await asyncio.wait_for(waiter, 30)
         third = await asyncio.to_thread(blocking, client.endpoints)
         assert first.token < second.token < third.token

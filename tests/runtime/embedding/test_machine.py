@@ -19,11 +19,11 @@ from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
 from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.envelope import (
+    ApplyResult,
     Envelope,
     Status,
-    Verdict,
     decode_envelope,
-    decode_verdict,
+    decode_result,
     encode_envelope,
 )
 from fencepost.runtime.embedding.machine import RESULT_BYTES_MAX, EmbeddedMachine
@@ -47,8 +47,8 @@ def entry(index: int, data: bytes, time_ns: int = 0) -> Entry:
     return Entry(index, 3, EntryKind.EMBEDDED, time_ns or index * S, data)
 
 
-def say(machine: EmbeddedMachine[Any, Any], index: int, data: bytes, time_ns: int = 0) -> Verdict:
-    return decode_verdict(machine.apply(entry(index, data, time_ns)))
+def say(machine: EmbeddedMachine[Any, Any], index: int, data: bytes, time_ns: int = 0) -> ApplyResult:
+    return decode_result(machine.apply(entry(index, data, time_ns)))
 
 
 def test_a_command_under_one_id_is_applied_once_and_gives_its_first_result() -> None:

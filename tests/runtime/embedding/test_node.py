@@ -111,7 +111,7 @@ async def test_codecs_and_the_lease_are_the_embedders_choice(tmp_path: Path) -> 
         async with aclosing(node.entries()) as entries:
             assert (await anext(entries)).command == {"tuple": [1, 2]}
         assert await node.read(lambda: 1, consistency="lease") == 1
-        assert node._begun.composed.loop.raft.options.lease_reads
+        assert node._started.server.loop.raft.options.lease_reads
 
 
 async def test_what_is_forgotten_is_not_taken_for_new_where_the_id_tells(tmp_path: Path) -> None:
@@ -223,7 +223,7 @@ async def test_entries_that_were_given_up_are_not_passed_over(tmp_path: Path) ->
 
 def knows_everything(node: Node[Add, int]) -> bool:
     """It has applied an entry of its own term, and so all that was committed before."""
-    loop = node._begun.composed.loop
+    loop = node._started.server.loop
     return loop.applier.last_applied >= loop.term_start_index() > 0
 
 
@@ -356,7 +356,7 @@ async def test_what_stands_in_the_log_when_a_node_is_closed_is_unknown(tmp_path:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
         await node.propose(Add("a", 1))
-        raft = node._begun.composed.loop.raft
+        raft = node._started.server.loop.raft
         # It must still lead when the others have closed, however long that takes.
         raft.options = replace(raft.options, check_quorum=False)
         await cluster.stop(*[name for name in THREE if name != leader], hand_over=False)

@@ -229,9 +229,9 @@ async def test_failures_say_what_became_of_it(tmp_path: Path) -> None:
         post.gate.set()
         assert (await handle.result()).text == "held 1"
         # What another version submitted and this one cannot read is put off and never failed for it at once.
-        node = cluster.nodes["n1"]._alive
+        node = cluster.nodes["n1"]._running
         await node.submissions.submit(Command("old", "mail", "send", "", b'{"to":5}'), 1, None)  # type: ignore[arg-type]
-        machine = node.composed.machine
+        machine = node.server.machine
 
         async def retried() -> bool:
             return machine.operations["old"].attempt > 1

@@ -92,7 +92,7 @@ async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monk
         raise NoLeader("no leader")
 
     monkeypatch.setattr(http.node.service, "submit", deposed)
-    monkeypatch.setattr(http.node.gateway.app._backend, "client", unreachable)
+    monkeypatch.setattr(http.node.http_port.app._backend, "client", unreachable)
     status = AnswerStatus.RETRY
     assert problem(await submit(http, "a")) == (503, "NO_LEADER")
     status = AnswerStatus.UNKNOWN
@@ -101,10 +101,10 @@ async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monk
 
 async def test_a_client_that_disconnects_frees_its_request(http, monkeypatch):
     monkeypatch.setattr(http_connection, "LINGER_S", 0)
-    state = http.node.gateway.app._backend
+    state = http.node.http_port.app._backend
 
     async def freed():
-        for connection in list(http.node.gateway.open):
+        for connection in list(http.node.http_port.open):
             connection.sweep(connection.loop.time())
         return not (state.requests or state.in_flight or http.node.service._done_waiters)
 
@@ -293,8 +293,8 @@ async def test_revocation_ends_a_waiting_submission(http):
 
 async def test_a_repeated_head_skips_the_application_and_gets_the_same_responses(http):
     token = await http.cluster.token("shop", "submit:ledger")
-    application, reached = http.node.gateway.app, []
-    http.node.gateway.app = lambda *arguments: reached.append(1) or application(*arguments)
+    application, reached = http.node.http_port.app, []
+    http.node.http_port.app = lambda *arguments: reached.append(1) or application(*arguments)
 
     def seen(response):
         return response.status_code, response.text, {**response.headers, "x-fencepost-index": ""}

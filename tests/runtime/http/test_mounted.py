@@ -34,7 +34,7 @@ async def test_it_works_under_a_prefix_on_any_loop_while_the_node_runs(tmp_path)
         app = node.asgi()
         assert (await submit(client(app), "early")).status_code == 503
         async with node:
-            node._begun.composed.loop.campaign()
+            node._started.server.loop.campaign()
             await use("here")
             await asyncio.to_thread(asyncio.run, use("there"), debug=True)
         assert (await submit(client(app), "late")).status_code == 503
@@ -42,7 +42,7 @@ async def test_it_works_under_a_prefix_on_any_loop_while_the_node_runs(tmp_path)
 
 async def test_remote_callers_need_a_token_unless_the_application_vouches_for_them(tmp_path):
     async with HttpCluster(tmp_path, nodes=["n1"], definitions=CALM) as cluster, Node(tmp_path / "n1.toml") as node:
-        node._begun.composed.loop.campaign()
+        node._started.server.loop.campaign()
         remote = client(node.asgi(), "192.0.2.1")
         for path in ("", "metrics", "v1/cluster"):
             assert problem(await remote.get(path)) == (401, "UNAUTHENTICATED")

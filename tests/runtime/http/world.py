@@ -11,7 +11,7 @@ import httpx
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.principal import make_token, token_hash
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import ComposedNode
+from fencepost.runtime.node import Server
 
 from ...waiting import eventually_async
 
@@ -66,7 +66,7 @@ class HttpCluster(LocalCluster):
 async def single_node(folder, **settings):
     """An HTTP client of a node in this process, with the attributes ``node`` and ``cluster``."""
     async with HttpCluster(folder, nodes=["n1"], definitions=CALM, **settings) as cluster, cluster.http("n1") as http:
-        http.cluster, http.node = cluster, ComposedNode(load(folder / "n1.toml"))
+        http.cluster, http.node = cluster, Server(load(folder / "n1.toml"))
         http.node.raft.election_deadline = 0
         try:
             await http.node.start()

@@ -19,7 +19,7 @@ from fencepost.resources.common.http_client import HttpClient
 from fencepost.resources.common.http_connection import _Response
 from fencepost.resources.common.http_request import Request
 from fencepost.runtime.proxy.forwarding import FencedProxy
-from fencepost.runtime.proxy.marks import Bearer, Marks, Stored
+from fencepost.runtime.proxy.marks import FenceHeaders, ProxyStore, StoredResponse
 from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.transport.http.messages import HttpAnswer, buffered
 from fencepost.transport.http.port import HttpPort
@@ -34,16 +34,16 @@ pytestmark = pytest.mark.servers
 SHOWN = {"X-Fencepost-Cluster": "shop", "X-Fencepost-Token": "1.1", "X-Fencepost-Holder": "n1"}
 
 
-def marks_in(folder: Path) -> Marks:
+def store_in(folder: Path) -> ProxyStore:
     mode = FenceMode.ENFORCE
-    return Marks(folder / "fence.db", resource="api", cluster="shop", upstream="u", mode=mode, now_ns=1)
+    return ProxyStore(folder / "fence.db", resource="api", cluster="shop", upstream="u", mode=mode, now_ns=1)
 
 
 class Between:
     """A proxy, and a client of it."""
 
     def __init__(self, folder: Path, api: HttpApi) -> None:
-        self.marks = marks_in(folder)
+        self.marks = store_in(folder)
         self.upstream = HttpClient(
             "api", "http", api.url, connect_ns=3 * 10**9, answer_ns=5 * 10**9, connections=4, body_bytes_max=1 << 20
         )
@@ -137,46 +137,46 @@ async def test_a_stale_leader_is_refused_even_where_that_cannot_be_counted(betwe
 def test_a_fence_that_cannot_be_opened_is_a_sentence(tmp_path: Path, place: str) -> None:
     (tmp_path / "folder" / "fence.db").mkdir(parents=True)
     with pytest.raises(ConfigurationError, match=r"fence\.db cannot be"):
-        marks_in(tmp_path / place)
+        store_in(tmp_path / place)
 
 
 def test_to_tell_the_status_no_answer_is_read(tmp_path: Path) -> None:
     """Anybody may ask for it, and all requests wait for the thread that reads it."""
     steps: list[int] = []
 
-    def told(marks: Marks) -> Any:
+    def told(store: ProxyStore) -> Any:
         count = [0]
 
         def step() -> int:
             count[0] += 1
             return 0
 
-        marks._connection.set_progress_handler(step, 10)
-        status = marks.together([marks.status])[0][0]
-        marks._connection.set_progress_handler(None, 0)
+        store._connection.set_progress_handler(step, 10)
+        status = store.run_batch([store.status])[0][0]
+        store._connection.set_progress_handler(None, 0)
         steps.append(count[0])
         return status["operations"]
 
-    bearer = Bearer("shop", FencingToken(1, 1), "n1")
-    marks = marks_in(tmp_path)
+    sender = FenceHeaders("shop", FencingToken(1, 1), "n1")
+    store = store_in(tmp_path)
 
     def work(name: str) -> None:
-        marks.mark(bearer, name, b"d", 1, again_ns=0)
+        store.mark(sender, name, b"d", 1, again_ns=0)
         if name not in ("op3", "op5"):
-            marks.answered(name, Stored(200, [], b"body"), 2)
+            store.answered(name, StoredResponse(200, [], b"body"), 2)
 
     works = [partial(work, f"op{number}") for number in range(1000)]
-    marks.together(works[:10])
-    assert told(marks) == {"marked": 2, "answered": 8, "doubt": 0}
-    marks.together(works[10:])
-    assert told(marks) == {"marked": 2, "answered": 998, "doubt": 0}
+    store.run_batch(works[:10])
+    assert told(store) == {"marked": 2, "answered": 8, "doubt": 0}
+    store.run_batch(works[10:])
+    assert told(store) == {"marked": 2, "answered": 998, "doubt": 0}
     assert steps[1] <= steps[0] + 2
     # Those of a file that is older are counted once.
-    marks._connection.execute("DROP TABLE proxy_answers")
-    marks.close()
-    marks = marks_in(tmp_path)
-    assert told(marks) == {"marked": 0, "answered": 998, "doubt": 2}
-    marks.close()
+    store._connection.execute("DROP TABLE proxy_answers")
+    store.close()
+    store = store_in(tmp_path)
+    assert told(store) == {"marked": 0, "answered": 998, "doubt": 2}
+    store.close()
     with sqlite3.connect(tmp_path / "fence.db") as beside:
         assert beside.execute("SELECT answered FROM proxy_answers").fetchall() == [(998,)]
     beside.close()
@@ -225,8 +225,8 @@ async def test_a_planted_fault_is_seen(
 @pytest.mark.parametrize(
     ("function", "line", "fault"),
     [
-        (Marks.status, "WHERE state <> 'answered' ", ""),
-        (Marks.answered, "SET answered = answered + 1", "SET answered = 0"),
+        (ProxyStore.status, "WHERE state <> 'answered' ", ""),
+        (ProxyStore.answered, "SET answered = answered + 1", "SET answered = 0"),
     ],
 )
 def test_a_planted_fault_in_the_counts_is_seen(

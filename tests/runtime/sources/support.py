@@ -82,7 +82,7 @@ class Shop:
         write_cluster(self.folder, peers, cluster_id="c", definitions=definitions)
         self.endpoint = client_address(peers["n1"])
         async with Node(self.folder / "n1.toml", outbox=outbox) as node, Client([self.endpoint]) as self.client:
-            node._begun.composed.loop.campaign()
+            node._started.server.loop.campaign()
             yield node
 
     async def status(self, **expected):

@@ -12,7 +12,7 @@ from fencepost.raft.node import service
 from fencepost.raft.outbox import state
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
-from fencepost.runtime.sources.intake import Intake, Submission
+from fencepost.runtime.sources.intake import BatchSubmitter, Submission
 from fencepost.runtime.sources.table import Row
 
 from ...cli.running import run
@@ -110,7 +110,7 @@ async def test_values_are_exact_and_a_repeated_row_is_replayed(shop):
 
 @only_sqlite
 async def test_order_survives_a_busy_leader_and_a_partly_committed_batch(shop, monkeypatch):
-    submit, outcomes = Intake.submit, []
+    submit, outcomes = BatchSubmitter.submit, []
 
     async def interrupted(self, batch):
         monkeypatch.setattr(service, "PENDING_MAX", 0 if len(outcomes) == 1 else 1000)
@@ -120,7 +120,7 @@ async def test_order_survives_a_busy_leader_and_a_partly_committed_batch(shop, m
             return None
         return outcomes[-1]
 
-    monkeypatch.setattr(Intake, "submit", interrupted)
+    monkeypatch.setattr(BatchSubmitter, "submit", interrupted)
     shop.fill(5)
     async with shop.node():
         await until(lambda: 6 in shop.charged)
@@ -134,8 +134,8 @@ async def test_a_relay_without_authority_submits_nothing_although_its_node_leads
     batch = [(Row(1, 0, "late", "cards", "charge", "a", "1"), Submission(command, encode(command)))]
     async with shop.node() as node:
         await shop.status(state="active")
-        intake = Intake(node._begun.composed.service, lambda: False)
-        assert await node._home.run(intake.submit(batch)) is None
+        submitter = BatchSubmitter(node._started.server.service, lambda: False)
+        assert await node._owner_loop.run(submitter.submit(batch)) is None
         assert not (await shop.client.submit(command)).replayed
 
 

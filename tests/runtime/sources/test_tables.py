@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import StaleLeader, WrongCluster
-from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, scope
+from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, qualified
 
 from .support import only_postgres, only_sqlite
 
@@ -61,7 +61,7 @@ async def test_paused_lanes_and_resources_are_skipped_until_a_rewind(shop, table
     shop.insert(1)
     shop.insert(2, resource="mail")
     shop.insert(3, lane="b")
-    assert await payloads(table, "mail", scope("cards", "a")) == [3]
+    assert await payloads(table, "mail", qualified("cards", "a")) == [3]
     table.rewind()
     assert await payloads(table) == [1, 2, 3]
 

@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 
 from fencepost.raft.api.status import Check
-from fencepost.transport.http.probes import Gateway, Standing
+from fencepost.transport.http.probes import LeaderInfo, Probes
 
 
 class View:
     def __init__(self) -> None:
-        self.at = Standing("n1", 3, "n1", "127.0.0.1:7101", True)
+        self.at = LeaderInfo("n1", 3, "n1", "127.0.0.1:7101", True)
         self.found = {"leader": Check(True, "leads"), "resource.ledger": Check(True, "active")}
 
-    def standing(self) -> Standing:
+    def leader_info(self) -> LeaderInfo:
         return self.at
 
     def checks(self) -> dict[str, Check]:
@@ -26,10 +26,10 @@ class View:
 class Asked:
     def __init__(self) -> None:
         self.view = View()
-        self.gateway = Gateway(self.view)
+        self.probes = Probes(self.view)
 
     async def __call__(self, path: str) -> tuple[int, Any, dict[str, str]]:
-        answer = self.gateway.answer(path)
+        answer = self.probes.answer(path)
         body = json.loads(answer.body) if answer.content_type.endswith("json") else answer.body
         return answer.status, body, dict(answer.headers)
 
@@ -40,7 +40,7 @@ def ask() -> Asked:
 
 
 async def test_liveness_does_not_ask_for_a_leader_and_readiness_does(ask: Asked) -> None:
-    ask.view.at = Standing("n1", 3, "", "", False)
+    ask.view.at = LeaderInfo("n1", 3, "", "", False)
     ask.view.found["leader"] = Check(False, "knows no leader")
     assert (await ask("/livez"))[0] == 200
     status, body, _ = await ask("/readyz")
@@ -56,6 +56,6 @@ async def test_only_a_leader_with_its_lease_is_one_for_a_load_balancer(ask: Aske
     assert (await ask("/leader"))[:2] == (200, {"leader": "n1", "term": 3, "address": "127.0.0.1:7101"})
     ask.view.at = ask.view.at._replace(leads=False)
     assert (await ask("/leader"))[:2][0] == 503
-    ask.view.at = Standing("n1", 3, "n2", "127.0.0.1:7102", False)
+    ask.view.at = LeaderInfo("n1", 3, "n2", "127.0.0.1:7102", False)
     status, body, _ = await ask("/leader")
     assert (status, body["code"], body["leader"], body["address"]) == (503, "NOT_LEADER", "n2", "127.0.0.1:7102")

@@ -13,7 +13,7 @@ from fencepost.raft.core.errors import (
     InstanceChanged,
     TransportError,
 )
-from fencepost.transport.peers.identities import Acquaintances
+from fencepost.transport.peers.identities import PeerIdentities
 from fencepost.transport.wire.handshake import LocalNode, hello_to_peer, welcome_to_client, welcome_to_peer
 
 from ..samples import local_node
@@ -25,15 +25,15 @@ def n2(boot: int, process: str) -> LocalNode:
     return local_node("n2")._replace(boot=boot, process=process)
 
 
-def acquaintances() -> Acquaintances:
-    return Acquaintances(N1, {}, None, None)
+def identities() -> PeerIdentities:
+    return PeerIdentities(N1, {}, None, None)
 
 
-def meet(known: Acquaintances, node: LocalNode, *, dialled: bool = False) -> None:
+def meet(known: PeerIdentities, node: LocalNode, *, dialled: bool = False) -> None:
     if dialled:
-        known.welcomed(node.node_id, welcome_to_peer(node))
+        known.check_welcome(node.node_id, welcome_to_peer(node))
     else:
-        known.greeted(hello_to_peer(node, "n1"))
+        known.check_hello(hello_to_peer(node, "n1"))
 
 
 @pytest.mark.scenario("S57")
@@ -42,7 +42,7 @@ def meet(known: Acquaintances, node: LocalNode, *, dialled: bool = False) -> Non
 def test_a_second_process_over_a_copy_is_refused_and_the_first_goes_on(
     first_dialled: bool, second_dialled: bool
 ) -> None:
-    known = acquaintances()
+    known = identities()
     meet(known, n2(6, "aaaa"), dialled=first_dialled)
     with capture_logs() as lines:
         for _ in range(3):
@@ -55,7 +55,7 @@ def test_a_second_process_over_a_copy_is_refused_and_the_first_goes_on(
 
 
 def test_a_restart_is_no_copy() -> None:
-    known = acquaintances()
+    known = identities()
     for boot, process in ((1, "aaaa"), (2, "bbbb"), (7, "cccc"), (7, "cccc")):
         meet(known, n2(boot, process))
 
@@ -63,14 +63,14 @@ def test_a_restart_is_no_copy() -> None:
 @pytest.mark.scenario("S21")
 def test_an_older_copy_of_the_directory_is_refused() -> None:
     """A machine that was rolled back: it has forgotten how often it was opened since."""
-    known = acquaintances()
+    known = identities()
     meet(known, n2(7, "aaaa"))
     with pytest.raises(DirectoryCopied, match="an older copy of its data directory"):
         meet(known, n2(5, "bbbb"))
 
 
 def test_a_copy_that_was_started_more_often_makes_the_other_one_the_older() -> None:
-    known = acquaintances()
+    known = identities()
     meet(known, n2(6, "aaaa"))
     meet(known, n2(7, "bbbb"))  # As a restart would come.
     with pytest.raises(DirectoryCopied):
@@ -78,7 +78,7 @@ def test_a_copy_that_was_started_more_often_makes_the_other_one_the_older() -> N
 
 
 def test_who_does_not_say_which_process_it_is_is_judged_by_the_rest_alone() -> None:
-    known = acquaintances()
+    known = identities()
     meet(known, n2(6, "aaaa"))
     meet(known, n2(0, ""))
 
@@ -97,7 +97,7 @@ def test_clients_are_not_told() -> None:
     ],
 )
 def test_each_reason_has_a_code_of_its_own(changed: dict[str, object], kind: type[HandshakeRefused]) -> None:
-    known = acquaintances()
+    known = identities()
     meet(known, n2(1, "aaaa"))
     for dialled in (False, True):
         with pytest.raises(HandshakeRefused) as caught:
@@ -115,7 +115,7 @@ class OpenConnection:
 
 @pytest.mark.parametrize("still_running", [False, True])
 def test_a_higher_boot_waits_until_the_earlier_process_answers_or_is_gone(still_running):
-    known, earlier = acquaintances(), OpenConnection()
+    known, earlier = identities(), OpenConnection()
     meet(known, n2(6, "aaaa"))
     known.admitted("n2", earlier)
     with pytest.raises(TransportError, match="still connected"):

@@ -34,7 +34,7 @@ BEAT = AppendEntries(1, 0, 0, 0, 0, [])
 def pings(link: PeerLink) -> int:
     """How many pings have gone out on the connection of a link."""
     assert link.connection is not None
-    return link.connection.lanes.pings
+    return link.connection.queues.pings
 
 
 # -- silence (S35) --------------------------------------------------------------------------------
@@ -133,7 +133,7 @@ async def test_a_full_link_keeps_only_the_newest_heartbeat() -> None:
             await asyncio.sleep(0)
         for number in range(1000):
             n1.send("n2", BEAT._replace(sent_at=number))
-        assert len(connection.lanes.urgent) == 1
+        assert len(connection.queues.urgent) == 1
         # What still waits when the connection goes is counted as dropped.
         before = n1.links()["n2"].dropped
         proxy.reset()
@@ -152,7 +152,7 @@ async def test_what_waited_for_a_slow_peer_arrives_in_order_once_it_reads() -> N
         assert connection is not None
         sent = 0
         entries = [Entry(1, 1, 2, 1, b"x" * 1_000_000)]
-        while len(connection.lanes.urgent) < 3:
+        while len(connection.queues.urgent) < 3:
             sent += 1
             n1.send("n2", AppendEntries(1, sent, 0, 0, 0, entries))
             await asyncio.sleep(0)

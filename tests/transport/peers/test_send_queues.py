@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.transport.peers.send_queues import OutgoingLanes, OutgoingQueue
+from fencepost.transport.peers.send_queues import FrameQueue, SendQueues
 
 
-def queue() -> OutgoingQueue:
-    return OutgoingQueue(bytes_max=100, count_max=4)
+def queue() -> FrameQueue:
+    return FrameQueue(bytes_max=100, count_max=4)
 
 
 def test_order_is_kept() -> None:
@@ -83,9 +83,9 @@ class FakeWire:
         self.written.append(b"ping %d" % number)
 
 
-def lanes() -> tuple[OutgoingLanes, FakeWire]:
+def lanes() -> tuple[SendQueues, FakeWire]:
     wire = FakeWire()
-    return OutgoingLanes(wire, bytes_max=100, count_max=4), wire
+    return SendQueues(wire, bytes_max=100, count_max=4), wire
 
 
 def test_a_part_is_written_at_once_with_a_question_behind_it() -> None:

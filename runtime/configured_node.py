@@ -1,0 +1,31 @@
+"""What the HTTP API and the reloader need of the node that owns them."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+
+from ..raft.ports import Resource
+from ..raft.principal import Certificate
+from ..transport.client.api import Client
+from ..transport.tls.node import NodeTls
+from .assembly import WiredNode
+from .config import NodeConfiguration
+from .sources.coordinator import Source
+
+
+class ConfiguredNode(WiredNode, ABC):
+    """A node that was built from a configuration. :class:`~.node.Server` implements it."""
+
+    configuration: NodeConfiguration
+    tls: NodeTls | None
+
+    @abstractmethod
+    def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
+        """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
+
+    @abstractmethod
+    def apply(
+        self, configuration: NodeConfiguration, resources: Mapping[str, Resource], sources: Mapping[str, Source]
+    ) -> None:
+        """Switch to another configuration. ``resources`` and ``sources`` are the new and changed ones."""
