@@ -14,7 +14,7 @@ from ..resources.common.registration import Finding, ResourceSettings
 from ..resources.registry import calling
 from .config import NodeConfiguration
 from .config_file import invalid
-from .parts import Extensions
+from .extensions import Extensions
 from .sources.coordinator import Source
 
 

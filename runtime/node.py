@@ -33,7 +33,7 @@ from .assembly import Ports, Settings
 from .config import NodeConfiguration, definitions_digest, retry_policy
 from .configured_node import ConfiguredNode
 from .definitions import checked_on_end, make_resources, make_sources
-from .parts import Extensions
+from .extensions import Extensions
 from .reload import Reloader
 from .sources.coordinator import Source
 from .tls import client_hosts, load_tls, plain_warnings, tls_status

@@ -17,9 +17,9 @@ from ..raft.core.errors import FencepostError
 from ..raft.effects.runtime import ThreadRuntime
 from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
+from .extensions import Extensions
 from .logs import set_log_level
 from .node import Server
-from .parts import Extensions
 from .systemd import Notifier
 
 

@@ -24,7 +24,7 @@ from .config_changes import applicable, only, parts_of
 from .config_file import load
 from .configured_node import ConfiguredNode
 from .definitions import Findings, checked_on_end, examine, make_resources, make_sources
-from .parts import Extensions
+from .extensions import Extensions
 from .sources.coordinator import Source
 
 T = TypeVar("T")

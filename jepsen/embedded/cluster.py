@@ -21,7 +21,7 @@ from ...runtime.embedding.machine import StateMachine
 from ...runtime.embedding.node import DEFAULT_RETENTION, Node
 from ...runtime.embedding.outbox import Outbox
 from ...runtime.embedding.settings import NodeSettings
-from ...runtime.parts import Platform
+from ...runtime.extensions import Platform
 from ...transport.address import parse_address
 from ...transport.client.api import Client
 from ..cluster.local import free_peer_addresses

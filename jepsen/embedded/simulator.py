@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.times import Duration, duration_ns
-from ...runtime.parts import Platform
+from ...runtime.extensions import Platform
 from ..sim.agenda import Agenda, Handle
 from ..sim.clock import SimClock
 from ..sim.disk import SimDisk

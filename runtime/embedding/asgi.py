@@ -12,9 +12,9 @@ from starlette.types import Receive, Scope, Send
 
 from ...raft.core.errors import FencepostError, TransportError
 from ..http.app import NodeApp
-from ..http.operations import error_answer
-from .life import RunningNode
+from ..http.routes import error_answer
 from .loops import OwnerLoop, on_loop
+from .running_node import RunningNode
 
 
 class MountedApp:

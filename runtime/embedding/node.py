@@ -18,15 +18,15 @@ from ...raft.times import Duration, seconds
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign
-from ..parts import Extensions, Platform
+from ..extensions import Extensions, Platform
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of
 from .envelope import Envelope, Retention, checked_retention, encode_envelope
 from .following import follow
-from .life import RunningNode
 from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
+from .running_node import RunningNode
 from .settings import NodeSettings, configuration_of
 from .submitting import check_id
 from .timeouts import optional_seconds

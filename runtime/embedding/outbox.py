@@ -29,8 +29,8 @@ from ...resources.python.runner import HandlerRunner
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.command import id_text
 from ..config import NodeConfiguration, retry_policy
+from ..extensions import Extensions
 from ..operation_ids import new_operation_id
-from ..parts import Extensions
 from .definitions import Attached, ResourceFactory, Retry, dispatch_policy, python_effect, runnable
 from .effects import Definer, Effect, result_type_of
 from .handle import Handle

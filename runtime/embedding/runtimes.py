@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 from ...raft.core.errors import ConfigurationError, ResourceUnavailable
 from ...raft.effects.runtime import Completion, EffectsRuntime, LocalRuntime, carry
-from ..parts import Last, own_thread
+from ..extensions import Last, own_thread
 
 HandlerLoop = Literal["own", "node"] | asyncio.AbstractEventLoop
 CLOSE_TIMEOUT_S = 2.0

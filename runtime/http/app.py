@@ -19,19 +19,9 @@ from . import cluster, commands, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .metrics import scrape
-from .operations import (
-    BODY_BYTES_MAX,
-    ApiRequest,
-    Json,
-    Refusal,
-    Route,
-    decode_query,
-    error_answer,
-    path_prefix,
-    read_body,
-)
 from .pacing import Pacer
 from .prepared import PreparedSubmission
+from .routes import BODY_BYTES_MAX, ApiRequest, Json, Refusal, Route, decode_query, error_answer, path_prefix, read_body
 from .view import ProbeView
 
 ROUTES = (*commands.ROUTES, *resources.ROUTES, *cluster.ROUTES, *scopes.ROUTES)

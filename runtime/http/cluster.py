@@ -18,7 +18,7 @@ from ...raft.api.reload import Reloaded, ReloadNode
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CommandInvalid, FencepostError
 from .backend import Session
-from .operations import ApiRequest, Input, Route, encode, error_answer
+from .routes import ApiRequest, Input, Route, encode, error_answer
 
 POLL_S = 0.25
 _POLLS_PER_KEEP_ALIVE = 12

@@ -26,7 +26,7 @@ from ...raft.ports import Answer, Wait
 from ...raft.times import moment_ns
 from ...transport.http.messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id
-from .operations import (
+from .routes import (
     LINES,
     ApiRequest,
     Duration,

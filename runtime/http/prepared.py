@@ -13,7 +13,7 @@ from ...raft.node.admin.calls import request_failure
 from ...raft.ports import Answer, AnswerStatus
 from ...transport.http.connection import HttpConnection
 from .commands import WAITS, command_of, key_of, submitted, trace_of
-from .operations import ApiRequest, error_answer, path_prefix, seconds
+from .routes import ApiRequest, error_answer, path_prefix, seconds
 
 
 class PreparedSubmission:

@@ -6,7 +6,7 @@ from typing import Any
 
 from ...raft.api import resources as api
 from .commands import Note
-from .operations import ApiRequest, Route
+from .routes import ApiRequest, Route
 
 
 async def pause_resource(call: ApiRequest) -> Any:

@@ -15,7 +15,7 @@ from ...raft.api.method import QueryReply
 from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, Standing
 from ...raft.core.errors import Busy, LeaseLost, ScopeHeld
 from .commands import ReadQuery
-from .operations import ApiRequest, Input, Json, Route
+from .routes import ApiRequest, Input, Json, Route
 
 
 class ScopeList(QueryReply):

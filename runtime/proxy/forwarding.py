@@ -38,8 +38,8 @@ from ...resources.common.http_request import InvalidRequest, NoAnswer, NotSent, 
 from ...resources.http.answer import is_busy
 from ...resources.http.proxied import PROXY_HEADER
 from ...transport.http.messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
-from .marks import FenceHeaders, MarkState, ProxyStore, StoredResponse
 from .settings import ProxySettings
+from .store import FenceHeaders, MarkState, ProxyStore, StoredResponse
 from .writer import Writer
 
 _LOG = get_logger("fencepost.proxy")

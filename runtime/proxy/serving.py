@@ -15,8 +15,8 @@ from ...transport.descriptors import provide_descriptors
 from ...transport.http.messages import buffered
 from ...transport.http.port import CONNECTIONS_MAX, HttpPort
 from .forwarding import FencedProxy
-from .marks import ProxyStore
 from .settings import ProxySettings
+from .store import ProxyStore
 
 _LOG = get_logger("fencepost.proxy")
 

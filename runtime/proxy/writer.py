@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ...resources.common.adapter import ResourceThread
-from .marks import ProxyStore
+from .store import ProxyStore
 
 T = TypeVar("T")
 

@@ -18,8 +18,8 @@ from ...raft.logs import get_logger
 from ...raft.node.observers import LoopObserver
 from ...raft.node.service import ClientService
 from .health import SourceHealth
-from .intake import BatchSubmitter
 from .relay import Progress, Relay
+from .submitter import BatchSubmitter
 from .table import Owner, Table, qualified
 
 _LOG = get_logger("fencepost.sources")

@@ -17,9 +17,9 @@ from typing import Any, TypeVar
 from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
 from ...raft.logs import get_logger
 from ...raft.outbox.codec import encode
-from .intake import BatchSubmitter, Submission
 from .rows import command_of
 from .settings import as_source
+from .submitter import BatchSubmitter, Submission
 from .table import Owner, Row, Survey, Table, qualified
 from .window import Window
 

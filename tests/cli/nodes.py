@@ -20,8 +20,8 @@ from fencepost.raft.outbox.codec import decode_submission
 from fencepost.raft.ports import Answer, AnswerStatus
 from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.config_file import load
+from fencepost.runtime.extensions import Extensions
 from fencepost.runtime.node import Server
-from fencepost.runtime.parts import Extensions
 
 CLUSTER = "c-test"
 THREE = ("n1", "n2", "n3")

@@ -247,7 +247,7 @@ LIMITS = {
         ("transport.http.connection:REQUEST_TIMEOUT_S", "Sending a request or reading a response", "Disconnected"),
         ("transport.http.port:UNTRUSTED_RATE_MAX", "Probes and refused requests per second", "Delayed"),
         ("runtime.http.backend:REQUESTS_MAX", "API requests in progress", "503"),
-        ("runtime.http.operations:BODY_BYTES_MAX", "Request body", "413"),
+        ("runtime.http.routes:BODY_BYTES_MAX", "Request body", "413"),
         ("runtime.http.commands:BATCH_LINES_MAX", "Lines of a batch", "413"),
         ("runtime.http.backend:READ_TIMEOUT_S", "A read", "503"),
         ("transport.http.connection:IDLE_TIMEOUT_S", "Idle time", "Disconnected"),

@@ -19,8 +19,8 @@ from fencepost.resources.common.http_client import HttpClient
 from fencepost.resources.common.http_connection import _Response
 from fencepost.resources.common.http_request import Request
 from fencepost.runtime.proxy.forwarding import FencedProxy
-from fencepost.runtime.proxy.marks import FenceHeaders, ProxyStore, StoredResponse
 from fencepost.runtime.proxy.settings import ProxySettings
+from fencepost.runtime.proxy.store import FenceHeaders, ProxyStore, StoredResponse
 from fencepost.transport.http.messages import HttpAnswer, buffered
 from fencepost.transport.http.port import HttpPort
 

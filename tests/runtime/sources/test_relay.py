@@ -12,7 +12,7 @@ from fencepost.raft.node import service
 from fencepost.raft.outbox import state
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
-from fencepost.runtime.sources.intake import BatchSubmitter, Submission
+from fencepost.runtime.sources.submitter import BatchSubmitter, Submission
 from fencepost.runtime.sources.table import Row
 
 from ...cli.running import run

@@ -6,8 +6,8 @@ import asyncio
 
 from ...raft.core.errors import FencepostError, TransportError
 from ..config import NodeConfiguration
+from ..extensions import Extensions
 from ..node import Server
-from ..parts import Extensions
 from .connection import LocalConnection
 from .machine import EmbeddedMachine
 from .submitting import Submissions
