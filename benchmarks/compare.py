@@ -78,7 +78,7 @@ async def count_rows(cluster: LocalCluster, commands: int) -> None:
 
 
 async def measure_etcd(submitters: int, seconds: float) -> Figures:
-    """The better of two shapes, each for about ``seconds`` (the count is taken from a short trial)."""
+    """Measure with one connection and with one per submitter, for about ``seconds`` each, and return the better."""
     with tempfile.TemporaryDirectory() as directory, etcd.running(Path(directory, "etcd"), VALUE_BYTES) as peer:
         trial = peer.put(submitters, max(submitters * 10, 200))
         requests = max(int(trial.rate * seconds), submitters * 20)

@@ -223,7 +223,7 @@ async def drive(
 
     async def caller(start_s: float) -> None:
         nonlocal done
-        await asyncio.sleep(start_s)  # Otherwise the calls would end in waves, and the rate depend on the window.
+        await asyncio.sleep(start_s)  # stagger the callers, or the calls would finish in waves
         while running:
             await call(f"c-{next(numbers):09}")
             done += 1

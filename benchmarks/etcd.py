@@ -33,7 +33,7 @@ class Figures(NamedTuple):
 
 
 def missing() -> list[str]:
-    """What has to be installed before etcd can be measured: one command a line."""
+    """The commands that install what is missing to measure etcd."""
     return [command for program, command in NEEDED.items() if shutil.which(program) is None]
 
 
@@ -129,7 +129,7 @@ class _Member(Server):
 
 
 def _find_leader(clients: list[str]) -> str:
-    """Ask each node over the JSON gateway whether it is the leader it names."""
+    """Ask the nodes over the JSON gateway until one reports that it is the leader."""
     deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
         for client in clients:

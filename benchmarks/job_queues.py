@@ -54,7 +54,7 @@ async def _no_reset(connection: Connection) -> None:
 
 @asynccontextmanager
 async def dbos(url: str, connections: list[Connection]) -> AsyncIterator[Enqueue]:
-    """A workflow of one step, called directly: DBOS's queues add polling. Like pgqueuer's job it is at-least-once."""
+    """A workflow of one step, called directly because DBOS's queues add polling. Like pgqueuer, it is at-least-once."""
     from dbos import DBOS
 
     DBOS(config={"name": "bench", "system_database_url": url, "log_level": "ERROR"})

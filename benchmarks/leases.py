@@ -156,7 +156,7 @@ async def etcd_rate(seconds: float) -> float:
             return int(json.load(answer)["header"]["revision"])
 
     def drive(processes: int, connections: int, streams: int) -> float:
-        """One h2load repeats one request, so only the shape with 64 processes has 64 keys."""
+        """One h2load repeats a single request, so using 64 different keys takes 64 processes."""
         drivers = []
         for number in range(processes):
             body = Path(directory, f"toggle-{number}")

@@ -74,7 +74,7 @@ async def measure(arguments: argparse.Namespace, acknowledged: list[str | int]) 
 
 
 def processor_s(processes: list[int]) -> float:
-    """What these and their children have computed so far (Linux)."""
+    """The CPU seconds that these processes and their children have used so far (Linux)."""
     ticks = 0
     for found in Path("/proc").glob("[0-9]*/stat"):
         try:

@@ -31,7 +31,7 @@ FIRST_TIME_NS = 1_700_000_000_000_000_000
 BATCH = 64
 PAYLOAD = bytes(40)
 NODES_WINDOW = Window(50_000, 64 << 20)
-"""What a node keeps in memory of its log, by default."""
+"""The part of its log that a node keeps in memory by default."""
 
 
 def entries(first: int, count: int, payload: bytes) -> list[Entry]:
@@ -43,7 +43,7 @@ def open_directory(path: Path) -> DataDirectory:
 
 
 def write_log(path: Path, count: int) -> int:
-    """A log of so many small entries; its size on disk, bytes."""
+    """Write a log of ``count`` small entries, and return its size on disk in bytes."""
     directory = open_directory(path)
     store, _ = FileLogStore.open(directory)
     store.start(lambda sequence: None, lambda error: None)
@@ -59,7 +59,7 @@ def write_log(path: Path, count: int) -> int:
 
 
 def recover(path: Path, window: Window) -> dict[str, float]:
-    """In a process of its own, so that what the log holds is all that is new in it."""
+    """Open the log and measure it. Run this in a fresh process, so that all memory growth is due to the log."""
     gc.collect()
     before = _resident_bytes()
     directory = open_directory(path)

@@ -1,16 +1,16 @@
-"""Commands carried out end to end, beside plain proposals of the same size, in one run.
+"""Commands executed end to end, compared with plain proposals of the same size in the same run.
 
-    python -m benchmarks.outbox [--rounds 2] [--seconds 1.2] [--submitters 1,64,1000] [--json FILE]
+Usage: python -m benchmarks.outbox [--rounds 2] [--seconds 1.2] [--submitters 1,64,1000] [--json FILE]
 
-Three real node processes on loopback, all their files on one disk, and one load process over the leader's
-address. A command counts when its outcome is committed: it was submitted, committed, put into the database
-by one fenced transaction and put on record. The plain proposal is the log alone. All of them take
-turns within each round, and disturbed runs are repeated; figures are medians over the
-rounds, ratios to the log are medians of the ratios within a round. A value has 200 bytes. Processor time is that of
-the three nodes and the database server together, for each command: it depends least on what else runs.
+Three node processes run on loopback with their files on one disk, and one load process drives the leader. A command
+counts once it has been applied to the database and its outcome is committed. A plain proposal only goes through the
+log. Values have 200 bytes.
 
-At the end every database is read: it holds each command that was acknowledged once, and no other. Anything
-else fails the run. No figure does.
+The workloads take turns within each round, and disturbed runs are repeated. Figures are medians over the rounds. CPU
+time is per command, for the three nodes and the database server together; it is the figure that depends least on other
+load.
+
+At the end, each database must hold every acknowledged command exactly once, or the run fails. No figure fails it.
 """
 
 from __future__ import annotations
@@ -55,13 +55,13 @@ schema = '''CREATE TABLE IF NOT EXISTS entries_{name}(
 [resources.{name}.effects.credit]
 sql = "INSERT INTO entries_{name} VALUES (:operation_id, :account, :cents)"
 """
-"""The tables have no key: it would hide an effect that comes twice."""
+"""The tables have no unique key, which would hide a duplicated effect."""
 DEDUPES = {"table": "table", "ordered": "ordered-lane"}
-"""By name of the resource."""
+"""The dedupe setting of each PostgreSQL resource."""
 
 
 class Way(NamedTuple):
-    """One thing that is measured."""
+    """One workload to measure."""
 
     what: str
     mode: str
@@ -82,7 +82,7 @@ WAYS = (
 def measure(
     way: Way, submitters: int, seconds: float, endpoints: list[str], folder: Path, processes: list[int]
 ) -> dict[str, float]:
-    """``processes`` are those whose time counts, with their children."""
+    """Run one load process. The CPU time of ``processes`` and their children is measured."""
     command = [sys.executable, "-m", "benchmarks.load", way.mode, str(submitters), str(seconds), str(VALUE_BYTES)]
     command += ["--processes", ",".join(map(str, processes))]
     if way.resource:
@@ -136,7 +136,7 @@ def _postgres(folder: Path) -> Iterator[PostgresServer | None]:
 
 
 async def check(folder: Path, resources: list[str], url: str) -> dict[str, int]:
-    """That each database holds every acknowledged command exactly once; how many those are. Raises RuntimeError."""
+    """Check that each database holds every acknowledged command exactly once, and return the counts."""
     executed = {}
     for resource in resources:
         acknowledged = (folder / f"acknowledged-{resource}").read_text().split()

@@ -79,7 +79,8 @@ def _ticks_of_others() -> int:
             continue  # The process has ended.
         if not int(fields[6]) & kernel_thread:
             pid = int(path.parent.name)
-            parents[pid], ticks[pid] = int(fields[1]), sum(map(int, fields[11:15]))  # With ended children.
+            # Including children that have exited.
+            parents[pid], ticks[pid] = int(fields[1]), sum(map(int, fields[11:15]))
 
     def ours(pid: int) -> bool:
         return pid == os.getpid() or (pid in parents and ours(parents[pid]))

@@ -1,18 +1,16 @@
 """What snapshots of a large state cost the nodes that take, send and receive them.
 
-    python -m benchmarks.snapshots [--records 1000000] [--json FILE]
+Usage: python -m benchmarks.snapshots [--records 1000000] [--json FILE]
 
-Real node processes on loopback, with real files, each started over one snapshot of so many operations. First
-one node alone: it takes another snapshot while a load process submits. Then two nodes, of which the second one
-is empty: it receives the snapshot, reads it in, and goes on with the log.
+Real node processes run on loopback, starting from a snapshot of --records commands. First a single node takes another
+snapshot under load. Then a second, empty node receives the snapshot, restores it and catches up.
 
-*Longest lag* is how late the node's loop came to what it had to do at a given moment: by the watchdog of the
-node itself, which ``fencepost status`` shows and which looks once a heartbeat, and by a second one that looks
-every millisecond. The bound is half a heartbeat. A machine with more to do than processors makes every loop late,
-whatever runs in it. So two more figures stand beside it: how much the process itself computed at most, on all its
-threads, while its loop waited; and how late a process was meanwhile that had nothing to do at all. Memory is the
-process's resident set: what the state takes, and the most that came on top. Nothing here fails by a figure: it
-prints what it measured.
+*Longest lag* is the longest delay of the node's event loop, which should stay below half a heartbeat. It is measured by
+the node's own watchdog (once per heartbeat) and by a finer probe (every millisecond). An overloaded machine delays
+every loop, so two more figures help to judge it: the most CPU time that the process used while its loop waited, and the
+longest delay of an idle process during the same time.
+
+Memory is the resident set: the size of the state, and the peak above that. No figure fails the run.
 """
 
 from __future__ import annotations
@@ -86,7 +84,7 @@ sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 
 
 def filled(records: int, level: int = SUPPORTED_LEVEL) -> Applier:
-    """A state with so many operations, each of which was committed, dispatched and has succeeded."""
+    """A state with ``records`` commands, each of which was committed, dispatched and has succeeded."""
     applier = Applier({EntryKind.OUTBOX: OutboxMachine(), EntryKind.EMBEDDED: PlainLog()})
     applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(level) if level > 1 else b"")])
     token = FencingToken(1, 1)
@@ -134,7 +132,7 @@ def _status_bytes(process: str, name: str) -> int:
 
 
 class Bystander:
-    """A thread of a process that does nothing else: how late it wakes is what the machine does to everybody."""
+    """A thread in an otherwise idle process. How late it wakes shows the delay that the machine's load causes."""
 
     def __init__(self) -> None:
         self.longest_ms = 0.0
@@ -143,17 +141,17 @@ class Bystander:
     def _watch(self) -> None:
         while True:
             due = time.monotonic() + PROBE_S
-            time.sleep(PROBE_S)  # What is measured is how late a sleep ends where nothing else is done.
+            time.sleep(PROBE_S)  # the measurement is how late this sleep ends
             self.longest_ms = max(self.longest_ms, (time.monotonic() - due) * 1e3)
 
 
 class Probe:
-    """The second watchdog: how late a callback comes that is due every millisecond."""
+    """Measures how late a callback runs that is due every millisecond."""
 
     def __init__(self) -> None:
         self.longest_ms = 0.0
         self.computed_ms = 0.0
-        """The most that this process computed while its loop waited."""
+        """The most CPU time that this process used between two callbacks."""
         self._loop = asyncio.get_running_loop()
         self._due = self._computed = 0.0
         self._arm()
@@ -171,7 +169,7 @@ class Probe:
 
 
 async def serve(path: Path) -> None:
-    """Be one node, as ``fencepost serve`` is, and say what happens to its snapshots. Ends with its input."""
+    """Run one node, and print figures for each snapshot that it takes or receives. Ends when stdin closes."""
     before = resident_bytes()
     began = time.monotonic()
     node = Server(load(path), while_loading=without_collections)
@@ -184,7 +182,7 @@ async def serve(path: Path) -> None:
     phase: dict[str, Any] = {}
 
     def begin(*_: Any) -> None:
-        Path("/proc/self/clear_refs").write_text("5")  # The peak counts from here.
+        Path("/proc/self/clear_refs").write_text("5")  # resets the peak resident size
         loop._timer.longest_lag_ns = 0
         probe.longest_ms = probe.computed_ms = 0.0
         phase.update(at=time.monotonic(), resident=resident_bytes())
@@ -202,7 +200,7 @@ async def serve(path: Path) -> None:
             )
             phase.clear()
 
-    # The keeper is the product's own; it is only listened to, so that no hook for a benchmark stands in it.
+    # Wrap the real snapshot keeper's methods, so that the product needs no hooks for this benchmark.
     keeper.take = _first(begin, keeper.take)  # type: ignore[method-assign]
     keeper._taken = _then(keeper._taken, lambda: end("taken"))  # type: ignore[method-assign]
     keeper.store = _first(lambda part: begin() if part.offset == 0 else None, keeper.store)  # type: ignore[method-assign]
@@ -237,7 +235,7 @@ def _say(**figures: Any) -> None:
 
 
 class Node:
-    """One node's process, and what it says."""
+    """One node's process, and the events that it prints."""
 
     def __init__(self, path: Path) -> None:
         command = [sys.executable, "-m", "benchmarks.snapshots", "--serve", str(path)]
@@ -332,7 +330,7 @@ def measure_receiving(folder: Path, records: int) -> dict[str, Any]:
             second.close()
     finally:
         first.close()
-    # It had no state before, so what it has now is no memory on top.
+    # The receiver started empty, so the restored state does not count as extra memory.
     received["extra_bytes"] -= received["kept_bytes"]
     return received
 

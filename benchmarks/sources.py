@@ -124,7 +124,8 @@ class Bench:
         return [at.timestamp() for _, at in rows]
 
     async def rate(self, call: Enqueue) -> float:
-        await self.executed(await self.load(call, self.arguments.seconds / 2))  # Until each connection has its plans.
+        # A warm-up, which prepares each connection's plans.
+        await self.executed(await self.load(call, self.arguments.seconds / 2))
         started = time.time()
         count = await self.load(call, self.arguments.seconds)
         return count / (max(await self.executed(count)) - started)

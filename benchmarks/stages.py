@@ -1,10 +1,9 @@
-"""Where the processor time of one command goes, stage by stage, without network, disk or other processes.
+"""Where the CPU time of one command goes, stage by stage, without network or other processes.
 
-    python -m benchmarks.stages [--batch 256] [--rounds 200]
+Usage: python -m benchmarks.stages [--batch 256] [--rounds 200]
 
-Every stage is the real code, called with whole batches as a busy node calls it, in this one process.
-Figures are microseconds of processor time a command: they say what is dear and what is not, not how
-fast a cluster is.
+Every stage is the real code, called in this one process with whole batches, as a busy node calls it. Figures are
+microseconds of CPU time per command. They show which stages are expensive, not how fast a cluster is.
 """
 
 from __future__ import annotations

@@ -1,20 +1,20 @@
-"""The log on this disk, beside what the disk can do at all, in one run.
+"""The log's write rate, compared with raw writes to the same disk in the same run.
 
-    python -m benchmarks.storage [--rounds 20] [--seconds 0.2] [--entries 1000000] [--directory DIR] [--json FILE]
+Usage: python -m benchmarks.storage [--rounds 20] [--seconds 0.2] [--entries 1000000] [--directory DIR] [--json FILE]
 
-**Appending.** Batches of 1, 16 and 256 entries are given to a ``FileLogStore``. Beside it ``os.pwritev``
-and ``fdatasync`` write the same bytes, record after record, into a file of the same size that was
-written in advance. Both take short turns within a round, so that whatever else the machine does falls on
-both; figures are medians over the rounds, ratios are medians of the ratios within a round. On a busy
-machine the processor time of a batch, of all threads, says more than its rate.
+**Appending.** Batches of 1, 16 and 256 entries go to a ``FileLogStore``. For comparison, ``os.pwritev`` and
+``fdatasync`` write the same bytes into a preallocated file of the same size. The two take short turns, so that other
+load affects both alike. Figures are medians over the rounds. On a busy machine, the CPU time per batch says more than
+the rate.
 
-* *one at a time*: the next batch is given when the one before it is durable, so every batch pays for
-  two hand-overs between threads. The raw writes are handed to a thread and back in the same way.
-* *pipelined*: the store always has one more batch waiting, as under a node that is busy. Every batch is
-  still a record and a sync of its own. The raw writes are a loop in one thread: the limit of the device.
+*One at a time*: the next batch is submitted once the previous one is durable, so each pays for two thread switches. The
+raw writes are handed to a thread and back in the same way.
 
-**Recovery.** A log of a million small entries is opened, as a node does it: entries a second, and the memory
-that is held then, by the window of newest entries that a node keeps, or by all of them.
+*Pipelined*: the store always has another batch waiting, as on a busy node. Each batch is still its own record and sync.
+The raw writes are a loop in one thread, which shows the limit of the device.
+
+**Recovery.** A log of a million small entries is opened as a node opens it. The figures are entries per second and the
+memory held afterwards, both with a node's window of recent entries and with all entries in memory.
 """
 
 from __future__ import annotations
@@ -49,18 +49,18 @@ from fencepost.storage.log.store import FileLogStore
 
 PAYLOAD = bytes(200)
 RAW_FILE_BYTES = 64 << 20
-"""The raw writes go round in a file as long as a segment."""
+"""The raw writes wrap around in a file of the size of a segment."""
 COMPACTION_BATCHES = 1000
 
 
 class Turn(NamedTuple):
-    """What one turn of some seconds wrote."""
+    """What was written during one turn."""
 
     batches: int
     written_bytes: int
     seconds: float
     processor_s: float
-    """Of all threads."""
+    """The CPU time of all threads."""
 
     @property
     def rate(self) -> float:
@@ -84,14 +84,14 @@ class Store:
         self._last_index = 0
         self._ready: deque[list[Entry]] = deque()
         self._batches = 1000
-        """In the turn before."""
+        """How many batches the previous turn wrote."""
         self._append(HardState(1, "n1"))
         self._wait()
 
     def _append(self, hard_state: HardState | None = None) -> None:
         self._sequence += 1
         first, self._last_index = self._last_index + 1, self._last_index + self._batch
-        # A node takes a snapshot now and then, and gives up the log before it: it does not grow for ever.
+        # Compact now and then, as a node does after a snapshot, so that the log does not grow forever.
         given_up = max(first - self._batch, 0) if self._sequence % COMPACTION_BATCHES == 0 else 0
         made = self._ready.popleft() if self._ready else entries(first, self._batch, PAYLOAD)
         self._store.append(Persist(self._sequence, hard_state, 0, made, given_up, None, given_up))
@@ -103,7 +103,7 @@ class Store:
         return outcome
 
     def _prepare(self) -> None:
-        """Entries for a turn: to make them is the work of whoever uses a log, and not the log's."""
+        """Create a turn's entries in advance, so that creating them is not measured."""
         first = self._last_index + 1 + len(self._ready) * self._batch
         for number in range(self._batches * 5 // 4 - len(self._ready)):
             self._ready.append(entries(first + number * self._batch, self._batch, PAYLOAD))
@@ -119,7 +119,7 @@ class Store:
         return self._turn(syncs, written, now - began, processor)
 
     def pipelined(self, seconds: float) -> Turn:
-        """The next batch is queued while the one before it is told to be durable: the writer never waits."""
+        """Queue each batch from the durability callback of the previous one, so that the writer never waits."""
         self._prepare()
         syncs, written = self._counters()
         began, processor = time.perf_counter(), time.process_time()
@@ -178,7 +178,7 @@ class Raw:
         self._offset += self._size
 
     def one_at_a_time(self, seconds: float) -> Turn:
-        """Each write is handed to a thread, and its end handed back."""
+        """Hand each write to a thread, and wait for it to finish."""
         asked: SimpleQueue[bool] = SimpleQueue()
         done: SimpleQueue[bool] = SimpleQueue()
 
@@ -201,7 +201,7 @@ class Raw:
         return Turn(batches, batches * self._body_bytes, now - began, time.process_time() - processor)
 
     def pipelined(self, seconds: float) -> Turn:
-        """One after the other in one thread: what the device can do."""
+        """Write in a loop on one thread, which is the limit of the device."""
         found: SimpleQueue[Turn] = SimpleQueue()
 
         def work() -> None:

@@ -66,7 +66,7 @@ class Session:
 
     def __init__(self, settings: ClientSettings) -> None:
         self.settings = settings
-        self.credentials = cache(settings.credentials)  # The token file may be a pipe.
+        self.credentials = cache(settings.credentials)  # read only once, since the token file may be a pipe
         self.render = Renderer(
             format=settings.output, color=settings.color, time_style=settings.time, quiet=settings.quiet
         )
@@ -102,7 +102,7 @@ class Session:
         return run_async(with_client)
 
     def ask(self, request: Request[T], *, leader: bool = True, timeout_s: float = 10.0) -> T:
-        """Send one request to the leader, or else to any node, from synchronous code."""
+        """Send one request to the leader (or, without ``leader``, to any node), from synchronous code."""
         return self.run(lambda client: client.ask(request, leader=leader), timeout_s=timeout_s)
 
 

@@ -20,7 +20,7 @@ from ..raft.values import text_encoding
 from .app import UsageProblem
 
 RECORD_CHARACTERS_MAX = 16 << 20
-"""Per payload file or bulk record. Exceeds the payload limit to allow for spaces, escapes and other fields."""
+"""The limit for a payload file or bulk record. It exceeds the payload limit to allow for spaces and other fields."""
 TOO_LONG = f"longer than the limit of {RECORD_CHARACTERS_MAX} characters"
 
 _OTHER_FORMATS = {
@@ -34,7 +34,8 @@ _OTHER_FORMATS = {
 
 
 class _PolledInput(io.FileIO):
-    """Waits in short steps. A signal that arrives just before a blocking read would not be handled until it ends."""
+    """Waits for input in short steps, since a signal that arrives just before a blocking read would not interrupt it.
+    """
 
     def readinto(self, buffer: Any) -> int:
         while not select.select([self], [], [], 0.1)[0]:
@@ -48,8 +49,8 @@ def open_source(source: str, stack: ExitStack) -> IO[bytes]:
         if sys.stdin is None:
             raise UsageProblem("standard input is closed; nothing was sent")
         try:
-            # A separate reader that is never closed: a thread may hold its lock when the interpreter exits, which
-            # for sys.stdin is fatal.
+            # Use a separate reader that is never closed. A thread may hold the reader's lock when the interpreter
+            # exits, and for sys.stdin that is a fatal error.
             return io.BufferedReader(_PolledInput(sys.stdin.fileno(), closefd=False))
         except (OSError, ValueError):  # not a real stream
             return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]

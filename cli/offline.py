@@ -30,17 +30,17 @@ _EMBEDDED_MAGIC = b"fpm"
 
 
 class SavedState(NamedTuple):
-    """The state of one index, as the contents of a snapshot."""
+    """The state at one log index, in the form of a snapshot."""
 
     label: Snapshot
-    """Without size and checksum."""
+    """The snapshot's metadata. Its size and checksum are not filled in."""
     contents: Iterator[bytes]
     last_index: int
     """The end of the log. Entries after the label were not known to be committed."""
 
 
 class ApplicationState:
-    """Stands in for the state machine behind proposals: a plain log, or an application's own.
+    """Takes the place of the state machine for proposals, which is a plain log or an application's own.
 
     The application's code is not available here, so its state is carried unchanged and cannot be advanced.
     """
@@ -131,7 +131,7 @@ def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
 
 def _read_directory(disk: RealDisk, root: Path) -> tuple[Identity, Recovered, SnapshotFile | None]:
     identity = read_identity(disk, root)
-    # Read the log first: a snapshot that a running node publishes in between leaves no gap.
+    # Read the log before the snapshot. Then there is no gap, even if a running node takes a snapshot in between.
     log = read_log(root, disk)
     owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
     file = find_newest(disk, root / SNAPSHOTS, owner) if is_directory(disk, root / SNAPSHOTS) else None

@@ -37,7 +37,7 @@ from ..raft.values import UNPRINTABLE, dumps
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"
-"""A note on an error that came after some of several requests were committed."""
+"""Added as a note to an error that occurred after some requests of a batch were already committed."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +59,7 @@ class Column:
 
 Document = Mapping[str, Any] | Struct
 Columns = Sequence[Column | str]
-"""A string is a title, or ``title=key`` if the field has another name. Times and tokens are formatted."""
+"""A column can be given as its title, or as ``title=key`` if its field has another name."""
 
 
 class Renderer:
@@ -155,7 +155,7 @@ class Renderer:
             self._out(self.style(text, "1") if number == 0 else text)
 
     def style(self, text: str, code: str, stream: IO[str] | None = None) -> str:
-        """``text`` in an ANSI style, where colour is wanted."""
+        """``text`` in an ANSI style, if colour is on."""
         return f"\x1b[{code}m{text}\x1b[0m" if self.colored(stream or sys.stdout) else text
 
     def colored(self, stream: IO[str]) -> bool:
@@ -214,7 +214,7 @@ class Renderer:
         try:
             try:
                 sys.stdout.write(text + end)
-            except UnicodeEncodeError:  # Not a UTF-8 locale. JSON escapes lose nothing.
+            except UnicodeEncodeError:  # the locale is not UTF-8, so write JSON escapes
                 sys.stdout.write("".join(each if each.isascii() else json.dumps(each)[1:-1] for each in text) + end)
             sys.stdout.flush()
         except BrokenPipeError:

@@ -40,7 +40,11 @@ def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
 async def warning_if_unknown(
     session: Session, resource: str, effect: str, cancel: str, *, linger: bool
 ) -> AsyncIterator[None]:
-    """Check the names while the block submits. ``linger``: the block does not wait for execution, so may end first."""
+    """Warn of unknown names while the block submits.
+
+    With ``linger``, wait briefly for the check after the block ends, since a block that does not wait for execution may
+    end first.
+    """
 
     async def warn() -> None:
         await asyncio.sleep(0 if linger else _PATIENCE_S)
@@ -74,7 +78,7 @@ def _hint(name: str, known: list[str]) -> str:
 
 
 def _interactive() -> bool:
-    """A background job would be stopped by reading from the terminal."""
+    """Whether a prompt is possible. A background job would be stopped if it read from the terminal."""
     try:
         return sys.stderr.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError, AttributeError):

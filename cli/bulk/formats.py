@@ -15,7 +15,7 @@ from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, as_text
 from .sums import CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
-"""A line number (in multi-line JSON, the position of the element), and its JSON text or the reason it has none."""
+"""A line number (in multi-line JSON, the element's position), with the record's JSON text or its error."""
 
 _PREAMBLE_CHARACTERS_MAX = 1 << 20
 _CHUNK = 1 << 16

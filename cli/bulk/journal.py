@@ -99,6 +99,6 @@ class Journal:
             self._stop_writing(error)
 
     def _stop_writing(self, error: OSError) -> None:
-        """Permanently: a line appended after a partial one would corrupt the file."""
+        """Stop writing for good, because a line appended after a partial one would corrupt the file."""
         self._writable = False
         self._warn(f"--resume-file {self._path}: {error.strerror}; continuing without it, and a rerun is still safe")

@@ -42,11 +42,11 @@ class Fields:
     operation_id: str
     lane: str = ""
     payload: str = ""
-    """Empty: the whole line is the payload."""
+    """If this is empty, the whole line is the payload."""
     lane_required: bool = False
     metadata: tuple[str, ...] = ()
     shared_metadata: dict[str, str] = field(default_factory=dict)
-    """Not a path, but what every command gets. The same goes for ``trace``."""
+    """Values, not paths, that every command gets. The same goes for ``trace``."""
     trace: dict[str, str] = field(default_factory=dict)
 
 
@@ -77,7 +77,7 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
 
 
 def find(value: Any, path: str) -> Any:
-    """The value at a dotted path, or ``_MISSING``. A key may contain dots itself; the nested reading comes first."""
+    """The value at a dotted path, or ``_MISSING``. Keys may contain dots; ``a.b`` first means ``b`` inside ``a``."""
     parts = path.split(".")
     for count in range(1, len(parts) + 1):
         key = ".".join(parts[:count])
@@ -102,7 +102,7 @@ def _name(value: Any, path: str, what: str) -> str:
 
 
 def _metadata(value: Any, paths: tuple[str, ...]) -> dict[str, str]:
-    """A single value gets the last part of its path as its key. Missing and empty values are left out."""
+    """The metadata at ``paths``: an object is merged in, and any other value is keyed by its path's last part."""
     found: dict[str, Any] = {}
     for path in paths:
         each = find(value, path)
@@ -137,7 +137,7 @@ async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:
                     room.acquire()
                 if not hand_over(record):
                     return
-        except Exception as error:  # Raised in the loop, unless the run has stopped and closed the stream.
+        except Exception as error:  # re-raise it in the event loop, if the run is still reading
             hand_over(error)
         hand_over(None)
 

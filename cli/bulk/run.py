@@ -112,7 +112,7 @@ class BulkRun:
         self._journal = journal
         self._on_problem = on_problem
         self._stop_line = 0
-        # Per lane, the future of its last row: whether the next row may be sent.
+        # For each lane, a future that its latest row resolves with whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
 
     async def run(self, rows: AsyncIterator[Row | Refusal]) -> None:
@@ -132,7 +132,7 @@ class BulkRun:
                     group.create_task(self._one(row)).add_done_callback(lambda _: room.release())
 
     def _stopped_before(self, line: int) -> bool:
-        """A bad line stops later lines; an unavailable cluster stops all."""
+        """Whether the run has stopped before this line. A bad line stops later lines; an outage stops all."""
         return bool(self.summary.stopped) and line > self._stop_line
 
     async def _one(self, row: Row) -> None:

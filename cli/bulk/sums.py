@@ -14,7 +14,7 @@ Cells = dict[str, str]
 CsvRow = tuple[int, Cells | CommandInvalid]
 
 HELD_MAX = 100
-"""The most rows that are held back because they may be the closing ones."""
+"""The most rows that are held back because they may be totals at the end of the file."""
 
 _WORDS = """
 total totals subtotal subtotals sum sums grandtotal totale totali totaux totales totais totaal subtotaal eindtotaal
@@ -32,8 +32,8 @@ _GROUPING = re.compile(r"['\u2019\s]")
 def without_sums(rows: Iterator[CsvRow], id_field: str) -> Iterator[CsvRow]:
     """Replace sum rows with refusals.
 
-    A row that is labelled as a sum and also adds up is refused wherever it stands. One that only looks like a sum is
-    held back until an ordinary row follows it, and refused if none does. No other row is delayed.
+    A row that is labelled as a sum and also adds up is refused anywhere in the file. A row that only looks like a sum
+    is held back: it is submitted if an ordinary row follows, and refused if none does. No other row is delayed.
     """
     above = _RowsAbove(id_field)
     held: list[tuple[int, Cells]] = []
@@ -94,7 +94,7 @@ class _RowsAbove:
         self._filled: list[str] = []
         """The columns that no row has left empty."""
         self._sums: dict[tuple[str, str], float] = {}
-        """By column and decimal mark, since the file does not say which it uses. Columns of text are dropped."""
+        """Running sums by column and decimal mark. Both marks are tried, since the file does not say which it uses."""
         self._at_subtotal: dict[tuple[str, str], float] = {}
 
     def add(self, cells: Cells) -> None:
@@ -117,8 +117,12 @@ class _RowsAbove:
         return False
 
     def resembles_sum(self, cells: Cells) -> bool:
-        """The label alone is enough if it is nothing but a word for "sum". A label that only contains such a word
-        needs a gap in the row too, and a label in an unknown language needs the right amount as well."""
+        """Whether the row may be a total.
+
+        An id that is nothing but a word for "sum" is enough. An id that only contains such a word needs a second sign:
+        an empty cell, the right amount, or no digits where all other ids have some. A row with no such word needs the
+        right amount and one more sign.
+        """
         if self._is_labelled(cells):
             plain = _SUM_WORDS.issuperset(_words(cells[self._id_field]))
             return plain or self._has_gap(cells) or self._adds_up(cells, {}) or self._has_odd_id(cells)
@@ -139,7 +143,7 @@ class _RowsAbove:
         return not all(cells[name].strip() for name in self._filled)
 
     def _adds_up(self, cells: Cells, since: dict[tuple[str, str], float]) -> bool:
-        """Displayed amounts are rounded, so their sum may be off by a cent."""
+        """Whether a cell equals its column's sum. Displayed amounts are rounded, so it may be off by a cent."""
         sums = ((name, point, total - since.get((name, point), 0)) for (name, point), total in self._sums.items())
         return any(
             total and math.isclose(_amount(cells[name], point), total, abs_tol=0.011) for name, point, total in sums

@@ -18,7 +18,10 @@ Answers = Mapping[str, Status | FencepostError]
 
 
 class LeaderView(Struct):
-    """The leader, as far as the answers agree. ``agree`` of ``voters`` name it; ``gone`` if it is known to be away."""
+    """The leader that the nodes name.
+
+    ``agree`` of the ``voters`` name it. ``gone`` is true if it is unreachable or a higher term has begun.
+    """
 
     node: str
     term: int
@@ -32,7 +35,7 @@ class LeaderView(Struct):
         return f"{self.node} in term {self.term}, {'confirmed' if self.confirmed else 'unconfirmed'}"
 
     def readiness(self, answers: Answers) -> dict[str, Check]:
-        """The leader's own checks, which decide whether the cluster is ready. ``leader`` is as the answers show it."""
+        """The leader's own readiness checks, with the check ``leader`` replaced by what all nodes report."""
         own = next((each for each in reached(answers) if each.node_id == self.node), None)
         checks = {} if own is None else own.readiness or _checks_of_old_node(own)
         return {**checks, "leader": Check(self.confirmed, str(self))}
@@ -49,7 +52,7 @@ def _checks_of_old_node(status: Status) -> dict[str, Check]:
 
 
 async def statuses(client: Client, timeout_s: float | None = None) -> Answers:
-    """The status or error of each endpoint, by address; then that of each other member that answers."""
+    """The status or error of each endpoint, by address, followed by the statuses of other members that answer."""
     return await client.ask_all(GetStatus(), timeout_s=timeout_s, discover=True)
 
 
@@ -58,7 +61,7 @@ def reached(answers: Mapping[str, R | FencepostError]) -> list[R]:
 
 
 def best_informed(nodes: Sequence[Status]) -> Status:
-    """The status of the leader of the highest term, else of its longest log."""
+    """The status of the node with the highest term. Ties go to the leader, then to the longest log."""
     return max(nodes, key=lambda each: (each.term, each.role == "leader", each.last_index))
 
 
@@ -78,7 +81,7 @@ def part_of(status: Status, newest: Status) -> str:
 
 
 def leader_of(answers: Answers) -> LeaderView | None:
-    """The leader of the highest term for which any node names one."""
+    """The most recent leader that any node names, or None."""
     nodes = reached(answers)
     claims = [each for each in nodes if each.leader]
     if not claims:
@@ -88,7 +91,7 @@ def leader_of(answers: Answers) -> LeaderView | None:
     agree = {each.node_id for each in nodes if (each.term, each.leader) == (term, node)}
     superseded = any(each.term > term for each in nodes)
     own = [each for each in nodes if (each.node_id, each.role, each.term) == (node, "leader", term)]
-    # Either a majority names it now, or it reports that it holds its lease.
+    # The leader is confirmed if a majority names it, or if it reports that it holds its lease.
     named = all(len(agree & set(part)) > len(part) // 2 for part in (newest.voters, newest.outgoing) if part)
     confirmed = bool(own) and not superseded and (named or any(each.confirmed for each in own))
     gone = not own and (superseded or isinstance(answers.get(address), FencepostError))

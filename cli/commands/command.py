@@ -61,7 +61,7 @@ def _follow_up_text(link: FollowUpLink) -> str:
 
 
 def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
-    """Here a duration without a sign counts back from now."""
+    """Parse ``--since`` or ``--until``. A duration without a sign counts back from now."""
     is_duration = text is not None and re.fullmatch(r"\s*([\d.]+\s*[a-y]+\s*)+", text)
     return None if ctx.resilient_parsing else time_option(param.opts[0], f"-{text}" if is_duration else text)
 
@@ -143,7 +143,7 @@ def show(session: Session, operation_id: str, history: bool) -> None:
 
 
 async def _get(client: Client, operation_id: str) -> CommandDetail:
-    """Searches the sources for a command that is not in the log."""
+    """Get a command. If it is not in the log, search the sources to say in the error where it waits."""
     try:
         return await client.ask(GetCommand(operation_id))
     except NotFound as missing:

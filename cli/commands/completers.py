@@ -32,7 +32,7 @@ def _from_status(names: Callable[[Status, click.Context], Iterable[str]]) -> Com
 
 
 def _effects(status: Status, ctx: click.Context) -> Iterable[str]:
-    """The effects of the resource that was named before, or else of all."""
+    """The effects of the resource given earlier on the command line, or of all resources if none was."""
     named = [each for name, each in status.resources.items() if ctx.params.get("resource") in (None, name)]
     return (effect for each in named for effect in each.effects or ())
 

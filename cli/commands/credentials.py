@@ -19,7 +19,7 @@ from .cert import find_certificate, folder_option
 from .upgrade import ask_upgraded_leader
 
 _SERIAL = r"(?i)(0x|serial=)[0-9a-f:]+|[0-9a-f:]{12,}"
-"""A name such as db1 is hexadecimal too, and revoking that number would falsely report success."""
+"""A serial number needs a prefix or 12 digits. Otherwise a name such as db1 would be "revoked" as a number."""
 
 
 @subcommand(

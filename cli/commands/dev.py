@@ -59,7 +59,7 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
     help=f"A loopback address. Clients use the port {CLIENT_PORT_OFFSET} above, and the page {HTTP_PORT_OFFSET} above.",
 )
 def dev(session: Session, path: Path | None, address: str) -> int:
-    # Variables that were meant for a real node could lead this one to its data directory or its cluster's resources.
+    # Drop settings meant for a real node, which could point this one at that node's data or resources.
     prefixes = tuple(f"FENCEPOST_{section.upper()}_" for section in SECTIONS)
     for name in [name for name in os.environ if name.startswith(prefixes)]:
         del os.environ[name]
@@ -111,7 +111,7 @@ class DevNode:
         self._loaded = self._read()
 
     def load(self) -> NodeConfiguration:
-        """Errors name the user's file, not the generated one."""
+        """Load the configuration. Errors name the user's file, not the generated one."""
         try:
             return load(self._node_file, overrides=["node.log_level=warning"])
         except ConfigurationError as error:
@@ -128,7 +128,7 @@ class DevNode:
         return await run_node(configuration, companion=lambda: self._attend(configuration, payload))
 
     async def _attend(self, configuration: NodeConfiguration, payload: str) -> None:
-        """Runs while the node does."""
+        """Print how to use the node, then reload it whenever the definitions change."""
         # A real node reloads on SIGHUP. This one should end with its terminal.
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signal.raise_signal, signal.SIGTERM)
         self._announce(configuration, payload)

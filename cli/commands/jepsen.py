@@ -101,7 +101,7 @@ def _explanation(explanation: Explanation, history: History) -> dict[str, Any]:
 
 
 def _tell(render: Renderer, row: dict[str, Any], *, verbose: bool) -> None:
-    """Why, on stderr, so that stdout keeps its one line for each file."""
+    """Explain a verdict on stderr, so that stdout keeps one line per file."""
     for explanation in row["explanations"]:
         if verbose:
             render.notice("\n".join(f"  {line}" for line in explanation["text"]))

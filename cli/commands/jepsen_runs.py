@@ -180,7 +180,7 @@ def _plan(
 
 
 def _tell(plan: Plan, result: Result, mutant: str = "") -> dict[str, Any]:
-    """One seed: at once where that is how the result is shown; its row."""
+    """Return the row for one seed's result, and print it now if the output format is line by line."""
     from ...jepsen.proof.replay import replay_command
 
     render = current_session().render

@@ -83,7 +83,7 @@ class _Campaign:
 
     async def run(self, scope: str, ttl_ns: int, holder: str, *, wait: bool = True) -> int:
         settings, render = self._session.settings, self._session.render
-        # A default timeout from the environment or a context must not end a standby.
+        # Only the --timeout flag limits the wait. A default from the environment or a context must not end a standby.
         timeout_s = settings.timeout_s(0) if settings.sources.get("timeout", "").startswith("flag") else None
         if render.machine:
             self._session.log_to_stderr("warning")
@@ -124,7 +124,10 @@ class _Campaign:
             self._pass_on_interrupt()
 
     def _pass_on_interrupt(self) -> None:
-        """A shell abandons its script at Ctrl-C only if it gets SIGINT too, and its command dies of that signal."""
+        """If Ctrl-C ended the command, die of SIGINT too, so that a calling shell script stops.
+
+        A shell abandons its script only if it gets SIGINT itself and the program it waits for dies of that signal.
+        """
         child, received = self._child, self._ended_by == signal.SIGINT
         if child and child.process and child.process.returncode != -signal.SIGINT:
             return
@@ -139,7 +142,7 @@ class _Campaign:
 
         def received(number: int) -> None:
             process = self._child.process if self._child else None
-            # To a standby of `lead`, SIGHUP is a request to reload, unless its terminal has gone away.
+            # A waiting `lead` survives SIGHUP, which usually means "reload", unless its terminal has really gone away.
             hung_up = number == signal.SIGHUP and (not self._repeat or (had_terminal and not has_terminal()))
             if number in _ENDING or (hung_up and not process):
                 self._ended_by = number
@@ -156,12 +159,12 @@ class _Campaign:
                 task.cancel()
 
         for number in _FORWARDED if threading.current_thread() is threading.main_thread() else ():
-            if signal.getsignal(number) != signal.SIG_IGN:  # As under nohup.
+            if signal.getsignal(number) != signal.SIG_IGN:  # an ignored signal stays ignored, as under nohup
                 asyncio.get_running_loop().add_signal_handler(number, received, int(number))
 
 
 def _check_program(program: str) -> None:
-    """A standby should not find out at its election that it cannot start."""
+    """Fail now if the program cannot be executed, rather than when this standby finally gets the lease."""
     if shutil.which(program) is None:
         code = errno.EACCES if "/" in program and os.path.exists(program) else errno.ENOENT
         raise NotStarted(program, OSError(code, os.strerror(code)))

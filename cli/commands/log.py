@@ -132,7 +132,7 @@ def _rows(entries: Sequence[Entry]) -> list[dict[str, Any]]:
 
 
 async def _tail_directory(path: Path, number: int) -> Batches:
-    stamp, log = _stamp(path), read_log(path)  # In this order, so that no write is missed.
+    stamp, log = _stamp(path), read_log(path)  # stamp first, so that no write is missed
     after = max(log.last_index - number, 0)
     uncommitted: set[tuple[int, int]] = set()
     while True:
@@ -154,7 +154,7 @@ def _stamp(path: Path) -> object:
     """A value that changes whenever the log does."""
     try:
         return {file.name: (file.stat().st_mtime_ns, file.stat().st_size) for file in (path / LOG).iterdir()}
-    except OSError:  # A segment was just compacted. read_log reports any other problem.
+    except OSError:  # a segment was just compacted; read_log reports other problems
         return object()
 
 

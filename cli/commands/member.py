@@ -94,7 +94,7 @@ def _last_heard(row: Member) -> str | None:
 
 def _state_of(body: MemberList) -> list[str]:
     configuration = body.configuration
-    # Only the leader knows who answers, and only it has the others' progress.
+    # Only the leader reports lag, so that shows whether this answer came from the leader.
     from_leader = any(row.behind is not None for row in body.members)
     silent = [row.node for row in body.members if not is_responsive(row)]
     lines = [_tolerance_text(configuration, silent) if from_leader else _quorum_text(configuration)]

@@ -106,7 +106,7 @@ def shared_tables(path: Path) -> str:
     """A node's file without :data:`OWN_TABLES`. Raises ConfigurationError if cutting them out changes the rest."""
     text = read_file_text(path)
     kept: list[str] = []
-    own = True  # Keys before the first table could only be dotted ones of these.
+    own = True  # keys before the first table header are not copied
     waiting: list[str] = []
     """Comments and blank lines belong to the table that follows them."""
     for line in text.splitlines(keepends=True):

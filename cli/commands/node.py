@@ -52,7 +52,7 @@ def start(session: Session, path: Path, overrides: tuple[str, ...]) -> int:
 
 
 def serve(session: Session, configuration: NodeConfiguration, run_node: Callable[[], Awaitable[int]]) -> int:
-    """Give this process to a node. Returns the exit code."""
+    """Run a node in this process until it stops, and return the exit code."""
     session.log_to_stderr(configuration.node.log_level, server=True)
     # A hung effect thread or disk must not keep the process from exiting.
     ends: list[threading.Timer] = []
@@ -74,7 +74,7 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop where it is installed; only the running node uses it."""
+    """Use uvloop if it is installed. Other commands run on the default loop."""
     try:
         import uvloop
     except ImportError:

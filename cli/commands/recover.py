@@ -65,7 +65,7 @@ def recover(
     inherited = restore_warnings(surviving_outbox(data_dir, prospect.last_index))
     warnings = consequences(prospect) + ([] if prospect.resumed else inherited.lines)
     if not dry_run:
-        # Root gives the new files to the directory's owner. Another user cannot.
+        # Files that root creates are handed to the directory's owner, but other users cannot do that.
         if os.geteuid() not in (0, owner := (data_dir / IDENTITY).stat().st_uid):
             raise UsageProblem(
                 f"{data_dir} belongs to user {owner}, who could not use the files that you create; nothing was changed",

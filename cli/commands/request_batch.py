@@ -19,16 +19,16 @@ MakeRequest = Callable[[str], CommandRequest]
 
 
 class RequestBatch:
-    """``rows`` are in log order. ``answers`` is accurate whenever the run stops."""
+    """``rows`` must be in log order. ``answers`` is kept current, so it is accurate even after an interrupt."""
 
     def __init__(self, verb: str, rows: Sequence[CommandSummary], request: MakeRequest) -> None:
         self.answers: dict[str, dict[str, Any]] = {
             row.id: {"id": row.id, "state": row.state, "attempt": row.attempt, **_SKIPPED} for row in rows
         }
         self.errors: list[FencepostError] = []
-        """Those that stopped the batch come first."""
+        """The errors so far. Those that stopped the batch come first."""
         if verb == "cancel":
-            # Last first: cancelling the head of a lane would let the next command execute.
+            # Cancel in reverse order, because cancelling the head of a lane would let the next command execute.
             rows = sorted(rows, key=lambda row: row.place or row.index, reverse=True)
         lanes: dict[object, list[str]] = {}
         for row in rows:
@@ -49,7 +49,7 @@ class RequestBatch:
                 if self._stopped:
                     return
                 if not await self._request(client, operation_id) and self._verb == "redrive":
-                    break  # The rest of the lane must not overtake it.
+                    break  # later commands of the lane must not overtake this one
 
     async def _request(self, client: Client, operation_id: str) -> bool:
         answer = self.answers[operation_id]
@@ -62,7 +62,7 @@ class RequestBatch:
                 answer.update(did="refused", definite=True)
             if isinstance(error, WrongState | NotFound):
                 self.errors.append(error)
-            else:  # Not about this command: the others would fail too.
+            else:  # any other error would hit the remaining commands too
                 self.errors.insert(0, error)
                 self._stopped = True
             return False

@@ -72,7 +72,10 @@ def _is_stdout(file: str) -> bool:
 
 
 def _target(file: Path) -> Path | IO[bytes]:
-    """Opening a pipe waits for its reader. That is done here, on the main thread, where Ctrl-C can end it."""
+    """The path to save to, or an open stream if it is a pipe or device.
+
+    Opening a pipe waits for its reader, so it is done here on the main thread, where Ctrl-C can interrupt it.
+    """
     with disk_errors("opening", file):
         if not is_stream(file):
             return file

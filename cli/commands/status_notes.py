@@ -26,17 +26,17 @@ _SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
     "the endpoints belong to different clusters": lambda each: each.cluster_id,
     "the nodes are of different incarnations of the cluster, and refuse each other": lambda each: str(each.incarnation),
     "the nodes' resource and effect definitions differ": lambda each: each.definitions_digest,
-    # Each leader sets its own, so retention would change with the leader.
+    # Each leader applies its own retention setting, so retention would change with the leader.
     "the nodes' [outbox] retention differs, and the leader's applies": lambda each: retention_text(
         each.retention_wanted.window_ns, each.retention_wanted.ended_max
     ),
-    # A leader trusts its lease for its own election timeout, while the others wait for theirs.
+    # A leader's lease lasts for its own election timeout. A node with a shorter one could be elected meanwhile.
     "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout": lambda each: (
         f"{format_duration(each.timing.election_timeout_ns)} with heartbeats of "
         f"{format_duration(each.timing.heartbeat_ns)}"
     ),
 }
-"""The warning if the nodes differ in a setting, and that setting as text."""
+"""For each setting that all nodes should share: the warning if they differ, and how to show the setting."""
 
 
 def node_notes(status: Status) -> Iterator[str]:

@@ -115,7 +115,7 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = time_option("--not-before", options["not_before"]) or 0, time_option("--deadline", options["deadline"]) or 0
     if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():
-        # Left unread: it may belong to a shell loop around this command.
+        # The input is left unread, because it may belong to a shell loop around this command.
         session.render.warning(
             "standard input is ignored and the payload is {}; pass - to read it, or '{}' if intended"
         )

@@ -38,7 +38,7 @@ def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
 
 
 def ask_upgraded_leader(session: Session, request: Request[R]) -> R:
-    """Call a method that a leader of the first version does not have."""
+    """Send a request that version 0.1.0 does not know. Raises LevelTooLow if the leader is that old."""
     try:
         return session.ask(request)
     except NotFound as error:

@@ -23,7 +23,7 @@ ROUND_S = 3.0
 """A node has caught up when it is less than this far behind the leader."""
 
 Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
-"""Whether it holds now, and what was found."""
+"""Checks a condition once. Returns whether it holds, and a description of what was found."""
 
 
 @subcommand(
@@ -145,7 +145,7 @@ class CaughtUp:
         members = {row.node: row for row in (await members_of(client)).members}
         if node not in members:
             return False, f"{node} is not a member{did_you_mean(node, members)}"
-        # The leader remembers the match index of a node that has stopped: only an answer in this round counts.
+        # The leader keeps the match index of a stopped node, so the node must also have answered during this round.
         if not is_responsive(members[node], within_s=elapsed_s):
             return False, f"{node} does not answer the leader"
         own = [each for each in reached(await statuses(client, STATUS_TIMEOUT_S)) if each.node_id == node]

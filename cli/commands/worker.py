@@ -30,6 +30,6 @@ def worker(session: Session, target: str, listen: str) -> int:
     from ...runtime.worker.serving import load_outbox, run_worker
 
     session.log_to_stderr("info", server=True)
-    outbox = load_outbox(target)  # Before a loop runs, since Django refuses queries on a loop's thread.
+    outbox = load_outbox(target)  # before the loop starts: Django refuses queries on a loop's thread
     with exporting_spans():
         return run_async(lambda: run_worker(outbox, listen))

@@ -28,9 +28,9 @@ class Evidence:
     """State by operation id, as the client was told."""
     errors: dict[str, str]
     expectations: list[dict[str, Any]]
-    """Scenario-specific claims to verify."""
+    """The checks that this scenario asks for."""
     exit_codes: list[tuple[str, int]]
-    """For each node that got SIGTERM."""
+    """The exit code of each node that got SIGTERM."""
     ledger: Ledger
     entries: list[Payment]
     """The rows of the application's own table."""

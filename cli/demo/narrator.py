@@ -79,7 +79,7 @@ class Narrator:
 
 
 def narrator_for(render: Renderer, plain: bool) -> Narrator:
-    if render.machine:  # stdout is for the document.
+    if render.machine:  # stdout is reserved for the JSON result
         return Narrator(render.notice)
     live = sys.stdout.isatty() and not plain
     return Narrator(render.line, Console(no_color=not render.colored(sys.stdout)) if live else None)

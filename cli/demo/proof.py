@@ -17,7 +17,7 @@ from .evidence import Evidence, replay
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A claim, which holds if there are no ``problems``."""
+    """A statement about the run, which holds if there are no ``problems``."""
 
     claim: str
     problems: list[str]
@@ -28,7 +28,7 @@ class Finding:
 
 
 def prove(evidence: Evidence) -> list[Finding]:
-    """Check every claim of the scenario."""
+    """Check everything that the scenario promises."""
     entries, disagreements = committed_entries(evidence.logs)
     machine = replay(entries)
     return [
@@ -50,7 +50,7 @@ def money(cents: int) -> str:
 
 
 def _exactly_once(evidence: Evidence) -> Finding:
-    """Judged by the application's table, not by fencepost's own records."""
+    """Check the application's own table, so that the result does not rely on fencepost's records."""
     counts = Counter(entry.operation_id for entry in evidence.entries)
     by_id = {entry.operation_id: entry for entry in evidence.entries}
     problems = []

@@ -223,7 +223,7 @@ async def _opening(stage: Stage) -> Status:
     async def started() -> bool:
         return set(await stage.cluster.statuses()) >= set(stage.cluster.running())
 
-    # An election needs only a majority, and a node that is still starting cannot be stopped gracefully.
+    # Wait for all nodes, not just a majority, because a node that is still starting cannot be stopped gracefully.
     await until(started, within_s=30, what="an answer from every node")
     status = await stage.elected(first_effect=False)
     if gone := [node for node in stage.cluster.nodes if node not in stage.cluster.running()]:

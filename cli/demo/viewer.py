@@ -99,7 +99,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _open_browser(url: str) -> None:
-    """May block until the browser exits. Without TERM, no text browser takes over the terminal."""
+    """Open the URL; this may block. TERM is cleared so that no text browser takes over the terminal."""
     command, null = (sys.executable, "-I", "-m", "webbrowser", "-t", url), subprocess.DEVNULL
     subprocess.call(
         command, stdin=null, stdout=null, stderr=null, env=os.environ | {"TERM": ""}, start_new_session=True

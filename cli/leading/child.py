@@ -1,4 +1,9 @@
-"""Runs a command in its own process group for as long as a lease is held."""
+"""Runs a command in its own process group for as long as a lease is held.
+
+The command must be dead before the lease can pass to another holder, even if this process is killed or frozen. So a
+separate watchdog process (watchdog.py) ends the group. This process tells it over a pipe which groups to watch, and
+sends a new deadline after each renewal of the lease.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ if TYPE_CHECKING:
     from ...transport.client.holder import Leader
 
 GRACE_SHARE = 0.75
-"""The part of the lease's margin between SIGTERM and SIGKILL."""
+"""The time between SIGTERM and SIGKILL, as a fraction of the lease's safety margin."""
 
 
 class NotStarted(Exception):
@@ -49,7 +54,7 @@ class Child:
         self.linger_s = linger_s
         """How long the rest of the group may run after the command has exited."""
         self.cut_short = False
-        """Processes were still running at the end of that time."""
+        """True if processes were still running when ``linger_s`` ran out."""
 
     async def run(self) -> int:
         """The command's exit code. However this ends, the whole group has ended or been sent SIGKILL.
@@ -58,7 +63,8 @@ class Child:
         """
         program = [sys.executable, "-I", "-S", watchdog.__file__, str(self._grace_s)]
         pipe = subprocess.PIPE
-        # Popen blocks only until exec. asyncio would kill its subprocess on cleanup, before that has ended the group.
+        # Not an asyncio subprocess: asyncio would kill the watchdog on cleanup, before it has ended the group. Popen
+        # blocks only until exec.
         with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as dog:  # noqa: ASYNC220
             assert dog.stdin
             assert dog.stdout
@@ -84,7 +90,7 @@ class Child:
         return 128 - code if code < 0 else code
 
     async def _linger(self, dog: subprocess.Popen[bytes]) -> None:
-        """Keep the lease for what the command left running, such as the ``gzip`` of ``tee >(gzip >copy)``."""
+        """Keep the lease while processes that the command left behind still run, such as gzip in ``tee >(gzip)``."""
         process, since = self.process, now_s()
         if process is None or process.returncode is None or process.returncode < 0:
             return  # The job was ended by a signal or lost its lease, so the rest of it ends too.
@@ -96,7 +102,10 @@ class Child:
             await asyncio.sleep(POLL_S)
 
     def watch_descendants(self) -> None:
-        """Call before a signal that may end the command: its orphans could not be traced to it afterwards."""
+        """Tell the watchdog of groups that the command has started.
+
+        Call it before sending a signal that may end the command, because its orphans could not be traced afterwards.
+        """
         for group in descendant_groups({self.process.pid}) if self.process else ():
             self._order(b"group %d\n" % group)
 
@@ -106,7 +115,7 @@ class Child:
                 self._orders.write(line)
 
     def _extend(self) -> None:
-        now, remaining = now_s(), self._leader.remaining_s  # In this order, a pause makes the deadline earlier.
+        now, remaining = now_s(), self._leader.remaining_s  # clock first: a pause can then only shorten the deadline
         if remaining > 0 and now + remaining > self._deadline + 0.01:
             self._deadline = now + remaining
             self._order(b"deadline %f\n" % self._deadline)
@@ -130,7 +139,7 @@ class Child:
             offer_terminal(self.process.pid)
 
     def _is_running(self, options: int = os.WUNTRACED) -> bool:
-        """Reaps the whole group: as process 1 of a container, this process inherits its orphans."""
+        """Whether the command still runs. Also reaps its orphans, which process 1 of a container inherits."""
         if (process := self.process) is None:
             return False
         with contextlib.suppress(ChildProcessError):
@@ -144,7 +153,7 @@ class Child:
         return process.poll() is None
 
     async def _end(self, dog: subprocess.Popen[bytes]) -> None:
-        """Wait for the watchdog to end the group, and do so here if it fails."""
+        """Wait for the watchdog to end the group. If the watchdog dies or is late, kill the group from here."""
         limit = min(now_s(), self._deadline) + self._grace_s
         cancelled = None
         while dog.poll() is None or self._is_running(0):

@@ -30,13 +30,13 @@ def has_terminal() -> bool:
 
 
 def offer_terminal(group: int) -> None:
-    """In a pipeline another program may need the terminal, so the child gets it only once it tries to use it."""
+    """Give the child the terminal, except in a pipeline, where it gets it only once it tries to use it."""
     if os.isatty(0) and os.isatty(1):
         _move_terminal(group, os.getpgrp())
 
 
 def reclaim_terminal(group: int) -> bool:
-    """Returns whether the child had it."""
+    """Take the terminal back from ``group``, and return whether that group had it."""
     return _move_terminal(os.getpgrp(), group)
 
 
@@ -45,11 +45,11 @@ def in_foreground() -> bool:
 
 
 def child_stopped(group: int, number: int) -> None:
-    """Give the child the terminal that it asks for, or else stop with it until the shell continues this job."""
+    """Handle a stopped child: give it the terminal if it needs that, or else stop this job until it is continued."""
     if number not in (signal.SIGTTIN, signal.SIGTTOU) or not _move_terminal(group, os.getpgrp(), group):
         had_terminal = reclaim_terminal(group)
         if number == signal.SIGSTOP and not had_terminal:
-            return  # Whoever stopped it will continue it.
+            return  # the process that stopped it will also continue it
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.kill(0 if had_terminal else os.getpid(), signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)

@@ -28,7 +28,7 @@ def now_s() -> float:
 
 
 def signal_group(group: int, number: int) -> bool:
-    """False if the group has no process that this user can signal."""
+    """Signal a process group. Returns False if it has no process that this user can signal."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(group, number)
         return True
@@ -36,7 +36,7 @@ def signal_group(group: int, number: int) -> bool:
 
 
 def descendant_groups(groups: set[int]) -> set[int]:
-    """``groups`` and those that their members' descendants have started, as ``timeout`` does. Needs Linux's /proc."""
+    """``groups``, plus the groups that their descendants have started (``timeout`` starts one). Needs /proc."""
     children: dict[int, list[tuple[int, int]]] = {}
     found: list[tuple[int, int]] = []
     for pid, _, parent, group in _processes() if groups and _has_own_proc() else ():
@@ -62,17 +62,18 @@ def _processes() -> Iterator[tuple[int, bytes, int, int]]:
 
 
 def _has_own_proc() -> bool:
-    """The /proc of another PID namespace would name the wrong processes."""
+    """Whether /proc belongs to this PID namespace. Otherwise it would name the wrong processes."""
     return os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
 
 
 def _signal_all(groups: set[int], number: int) -> set[int]:
-    """Returns the groups that still exist."""
+    """Signal each group, and return those that still exist."""
     return {group for group in groups if signal_group(group, number)}
 
 
 def main(grace_s: float) -> int:
-    # A service manager signals all of a service's processes at once.
+    # Ignore signals: a service manager sends them to all of a service's processes, and this one must outlive the
+    # command.
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     with contextlib.suppress(BrokenPipeError):
@@ -81,7 +82,7 @@ def main(grace_s: float) -> int:
     deadline = 0.0
     with open(0, "rb", buffering=0) as lines:
         while True:
-            groups = _signal_all(groups, 0)  # The number of an ended group may be reused.
+            groups = _signal_all(groups, 0)  # forget ended groups, whose ids may be reused
             if select.select([lines], [], [], max(0, min(POLL_S, deadline - now_s())) if groups else None)[0]:
                 match lines.readline().split():
                     case [b"group", value]:
@@ -95,7 +96,7 @@ def main(grace_s: float) -> int:
     ended = now_s()
     groups = _signal_all(descendant_groups(_signal_all(groups, 0)), signal.SIGTERM)
     _signal_all(groups, signal.SIGCONT)
-    limit = min(ended, deadline) + grace_s - (now_s() - ended)  # Leaves time for the second search.
+    limit = min(ended, deadline) + grace_s - (now_s() - ended)  # leave time to search /proc again
     while (groups := _signal_all(groups, 0)) and now_s() < limit:
         time.sleep(EXIT_POLL_S)
     _signal_all(descendant_groups(groups), signal.SIGKILL)
